@@ -25,9 +25,9 @@ static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
 
 fuzz_target!(|bytes: &[u8]| {
     let Ok(source) = Backend::open(bytes) else { return };
-    let (Ok(facts), Ok(kubernetes)) = (source.facts(), source.holds_kubernetes()) else { return };
+    let (Ok(facts), Ok(_)) = (source.facts(), source.holds_kubernetes()) else { return };
     let highest = facts.revision();
-    let source_facts = SourceFacts { facts: &facts, kubernetes, highest };
+    let source_facts = SourceFacts { facts: &facts, highest };
     let (cluster, bump) = (CLUSTER.clone(), bump(bytes));
     let leases = match bytes.len() % 3 {
         0 => LeaseAction::Restore,
@@ -59,7 +59,7 @@ fuzz_target!(|bytes: &[u8]| {
 fn bump(bytes: &[u8]) -> BumpRequest {
     match bytes.last().copied().unwrap_or_default() {
         0 => BumpRequest::Never,
-        1 => BumpRequest::IfKubernetes,
+        1 => BumpRequest::Automatic,
         by => BumpRequest::By(1 << (by % 64)),
     }
 }
@@ -68,7 +68,7 @@ fn bump(bytes: &[u8]) -> BumpRequest {
 /// writes.
 fn may_refuse(source: &Backend<&[u8]>, error: &RebuildError) -> bool {
     match error {
-        RebuildError::KubernetesAfterAll | RebuildError::BucketTooLarge { .. } => true,
+        RebuildError::BucketTooLarge { .. } => true,
         RebuildError::Write(error) => matches!(error, BulkError::KeySize { .. }),
         RebuildError::Source(Error::Record(damage)) if damage.fault == RecordFault::Bucket => true,
         _ => !source.status(KeyCount::Remembered).expect("in-memory reads cannot fail").is_sound(),

@@ -72,7 +72,7 @@ impl Scenario {
         let cluster = InitialCluster::parse("m=http://h:1").unwrap().with_token("t").unwrap();
         let facts = Backend::open(&source).unwrap().facts().unwrap();
         let highest = facts.revision();
-        let facts = SourceFacts { facts: &facts, kubernetes: false, highest };
+        let facts = SourceFacts { facts: &facts, highest };
         let request = Request { cluster, bump: BumpRequest::Never, leases: LeaseAction::Restore };
         let plan = plan(&facts, &request).unwrap();
         let mounts: Vec<_> = mounts.iter().map(PathBuf::from).collect();

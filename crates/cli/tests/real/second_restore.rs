@@ -2,6 +2,7 @@
 //! must be selected.
 
 use crate::harness::{exits, rekindle};
+use crate::restore::command::{BUMP, KEEP_REVISION};
 use rekindle_bolt::{BulkWriter, Layout};
 use rekindle_datadir::SnapshotDigest;
 use rekindle_etcd::{KeyValue, RecordKey, Revision, schema};
@@ -151,6 +152,25 @@ impl Host {
 #[track_caller]
 fn check_raised(plan: &str, by: &str) {
     assert!(plan.contains(&format!("{SAVED}, will be bumped by {by} to ")), "{plan}");
+}
+
+fn cluster_of(plan: &str) -> String {
+    let line = plan.lines().find(|line| line.contains("is the new cluster ID")).unwrap();
+    line.split_whitespace().nth(1).unwrap().to_owned()
+}
+
+/// Members with the same ID and different revisions would form one inconsistent cluster.
+#[test]
+fn an_automatic_bump_enters_the_cluster_id_with_any_token() {
+    for token in [&[][..], &["--initial-cluster-token=mine"]] {
+        let host = Host::new();
+        let id = |more: &[&str]| cluster_of(&host.restore(0, "saved.db", &[token, more].concat()));
+        let [declined, first] = [id(&[KEEP_REVISION]), id(&[])];
+        assert_eq!(id(&[]), first);
+        host.go_on();
+        let second = id(&[]);
+        assert!(declined != first && first != second && second != declined, "{token:?}");
+    }
 }
 
 #[test]
@@ -334,10 +354,6 @@ fn revision_before_first_base_has_no_time() {
 #[test]
 fn a_later_cluster_with_the_same_users_does_not_change_the_id() {
     let host = Host::new();
-    let cluster_of = |plan: &str| {
-        let line = plan.lines().find(|line| line.contains("is the new cluster ID")).unwrap();
-        line.split_whitespace().nth(1).unwrap().to_owned()
-    };
     host.archive(&[(5, 1, 50, &["root"])]);
     let first = cluster_of(&host.restore(0, "archive", &["--dry-run"]));
     host.archive(&[(4, 2, 60, &["root"])]);
@@ -346,10 +362,10 @@ fn a_later_cluster_with_the_same_users_does_not_change_the_id() {
 }
 
 #[test]
-fn kubernetes_under_another_prefix_is_bumped() {
-    for (value, want) in [(&b"k8s\0\x0a\x00"[..], SAVED + 1_000_000_000), (b"other", SAVED)] {
+fn any_data_is_bumped_unless_that_is_declined() {
+    for (flags, want) in [(&[][..], SAVED + BUMP), (&[KEEP_REVISION], SAVED)] {
         let host = Host::new();
-        let snapshot = with_digest(a_database_under("/tenant-a", value, SAVED, &[]));
+        let snapshot = with_digest(a_database_under("/app", b"other", SAVED, &[]));
         fs::write(host.path("saved.db"), snapshot).unwrap();
         host.archive(&[]);
         host.run(
@@ -357,7 +373,7 @@ fn kubernetes_under_another_prefix_is_bumped() {
             &["archive", "import", "saved.db", "archive", "--cluster-id=1", "--spool=spool"],
         );
         for source in ["saved.db", "archive"] {
-            host.restore(0, source, &[]);
+            host.restore(0, source, flags);
             let status = host.run(0, &["status", "data", "-w=json"]);
             let status: Value = serde_json::from_str(&status).unwrap();
             assert_eq!(status["revision"], want, "{source}");

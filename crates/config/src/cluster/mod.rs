@@ -151,8 +151,8 @@ impl Cluster {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Recover {
-    /// Amount by which the revision of restored data is increased, as with `--bump-revision`. Set
-    /// it if clients watch keys. Kubernetes data is bumped by default.
+    /// Amount by which the revision of restored data is increased, as with `--bump-revision`. 0
+    /// keeps the revision. By default, it is a multiple of 1000000000.
     pub bump_revision: Option<u64>,
     /// Marks all revisions before the bumped revision as compacted, so that watchers reload their
     /// data. Required if `bumpRevision` is above 0.

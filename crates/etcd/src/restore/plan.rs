@@ -8,9 +8,9 @@ use crate::raft::{ConfState, HardState, SnapshotMark};
 use crate::revision::Revision;
 use sha2::{Digest, Sha256};
 
-/// The default revision bump for a Kubernetes keyspace. It exceeds what any cluster writes between
-/// a backup and a disaster, so that no client sees a revision twice. If one step is not enough, a
-/// multiple of it is used ([`bump_above`]).
+/// The default revision bump. It exceeds what any cluster writes between a backup and a disaster, so
+/// that no client sees a revision twice. If one step is not enough, a multiple of it is used
+/// ([`bump_above`]).
 pub const DEFAULT_BUMP: u64 = 1_000_000_000;
 /// etcd's default backend quota, in bytes (`server/storage/quota.go`, DefaultQuotaBytes).
 pub const DEFAULT_QUOTA: u64 = 2 << 30;
@@ -43,10 +43,10 @@ pub enum LeaseAction {
 /// Whether a restore bumps the revision and marks all earlier revisions as compacted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BumpRequest {
-    /// Bump by [`bump_above`] if the keyspace is Kubernetes', and otherwise not. Without a bump,
-    /// Kubernetes' caches would not notice that the data went back in time.
+    /// Bump by [`bump_above`]. Without a bump, a client that watches keys would not notice that the
+    /// data went back in time.
     #[default]
-    IfKubernetes,
+    Automatic,
     /// Do not bump the revision.
     Never,
     /// Bump by this amount. 0 is the same as `Never`.
@@ -57,10 +57,8 @@ impl BumpRequest {
     /// The bump for `source`, or `None` if its revision stays unchanged.
     pub fn amount(self, source: &SourceFacts<'_>) -> Option<u64> {
         match self {
-            Self::IfKubernetes if source.kubernetes => {
-                Some(bump_above(source.facts.revision(), source.highest))
-            }
-            Self::IfKubernetes | Self::Never | Self::By(0) => None,
+            Self::Automatic => Some(bump_above(source.facts.revision(), source.highest)),
+            Self::Never | Self::By(0) => None,
             Self::By(amount) => Some(amount),
         }
     }
@@ -86,8 +84,6 @@ pub fn bump_above(revision: Revision, highest: Revision) -> u64 {
 pub struct SourceFacts<'a> {
     /// The metadata of the database.
     pub facts: &'a Facts,
-    /// Whether Kubernetes keys were found in the database.
-    pub kubernetes: bool,
     /// The highest known revision in any history of the source's cluster.
     pub highest: Revision,
 }
@@ -130,9 +126,6 @@ pub struct Plan {
     pub not_above: Option<Revision>,
     /// How each alarm of the source is treated.
     pub alarms: Vec<AlarmAction>,
-    /// Whether the bump was omitted only because no Kubernetes keys were found. The restore then
-    /// fails if it finds one.
-    pub kubernetes_unexpected: bool,
     /// The target version of a downgrade that was in progress in the source, and is cancelled.
     pub downgrade_dropped: Option<String>,
     /// How the leases are treated.
@@ -168,7 +161,6 @@ pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpToo
         bump,
         not_above: bump.filter(|bump| bump.to <= source.highest).map(|_| source.highest),
         alarms: source.facts.alarms.iter().map(action).collect(),
-        kubernetes_unexpected: request.bump == BumpRequest::IfKubernetes && !source.kubernetes,
         downgrade_dropped: downgrade.map(|downgrade| downgrade.target.clone()),
         leases: request.leases,
         root_password_hash: None,
@@ -184,7 +176,6 @@ impl Plan {
             bump: None,
             not_above: None,
             alarms: Vec::new(),
-            kubernetes_unexpected: false,
             downgrade_dropped: None,
             leases: LeaseAction::Restore,
             root_password_hash: None,
@@ -268,25 +259,23 @@ mod tests {
         Request { cluster: cluster.with_token("t").unwrap(), bump, leases: LeaseAction::Restore }
     }
 
-    fn planned(facts: &Facts, kubernetes: bool, bump: BumpRequest) -> Plan {
+    fn planned(facts: &Facts, bump: BumpRequest) -> Plan {
         let highest = facts.revision();
-        let source = SourceFacts { facts, kubernetes, highest };
+        let source = SourceFacts { facts, highest };
         plan(&source, &request(bump)).unwrap()
     }
 
     #[test]
-    fn revision_is_bumped_for_kubernetes_and_on_request() {
-        let check = |kubernetes, bump, want: Option<u64>| {
-            let plan = planned(&facts(), kubernetes, bump);
-            assert_eq!(plan.bump.map(|bump| bump.amount), want, "{kubernetes} {bump:?}");
+    fn revision_is_bumped_unless_that_is_declined() {
+        let check = |bump, want: Option<u64>| {
+            let plan = planned(&facts(), bump);
+            assert_eq!(plan.bump.map(|bump| bump.amount), want, "{bump:?}");
             assert_eq!(plan.final_revision().get(), 42 + want.unwrap_or(0).cast_signed());
         };
-        check(false, BumpRequest::IfKubernetes, None);
-        check(true, BumpRequest::IfKubernetes, Some(DEFAULT_BUMP));
-        check(true, BumpRequest::Never, None);
-        check(true, BumpRequest::By(0), None);
-        check(false, BumpRequest::By(7), Some(7));
-        check(true, BumpRequest::By(7), Some(7));
+        check(BumpRequest::default(), Some(DEFAULT_BUMP));
+        check(BumpRequest::Never, None);
+        check(BumpRequest::By(0), None);
+        check(BumpRequest::By(7), Some(7));
     }
 
     /// A backup at revision 42 was restored with a bump, and the cluster continued from there. A
@@ -297,12 +286,12 @@ mod tests {
         let facts = facts();
         let check = |highest: i64, bump, want: u64, not_above: bool| {
             let highest = Revision::new(highest).unwrap();
-            let source = SourceFacts { facts: &facts, kubernetes: true, highest };
+            let source = SourceFacts { facts: &facts, highest };
             let plan = plan(&source, &request(bump)).unwrap();
             assert_eq!(plan.bump.map(|bump| bump.amount), Some(want), "{highest} {bump:?}");
             assert_eq!(plan.not_above, not_above.then_some(highest), "{highest} {bump:?}");
         };
-        let (automatic, step) = (BumpRequest::IfKubernetes, DEFAULT_BUMP);
+        let (automatic, step) = (BumpRequest::Automatic, DEFAULT_BUMP);
         // Hosts may know of different numbers of writes after the backup, but get the same bump.
         check(0, automatic, step, false);
         check(5000, automatic, step, false);
@@ -318,7 +307,7 @@ mod tests {
     fn a_compaction_beyond_the_last_record_counts() {
         // etcd issue 17780: the newest records were tombstones and are gone.
         let compaction = Compaction { scheduled: Revision::new(50), finished: None };
-        let plan = planned(&Facts { compaction, ..facts() }, false, BumpRequest::By(10));
+        let plan = planned(&Facts { compaction, ..facts() }, BumpRequest::By(10));
         assert_eq!((plan.revision.get(), plan.final_revision().get()), (50, 60));
     }
 
@@ -326,7 +315,7 @@ mod tests {
     fn bump_beyond_the_maximum_revision_is_rejected() {
         let facts = facts();
         let highest = facts.revision();
-        let source = SourceFacts { facts: &facts, kubernetes: false, highest };
+        let source = SourceFacts { facts: &facts, highest };
         let error = plan(&source, &request(BumpRequest::By(u64::MAX))).unwrap_err();
         assert_eq!(error.from.get(), 42);
     }
@@ -336,7 +325,7 @@ mod tests {
         let alarm = |kind| Alarm { member: MemberId(1), kind };
         let (space, corrupt) = (alarm(AlarmKind::NoSpace), alarm(AlarmKind::Corrupt));
         let facts = Facts { alarms: vec![space, corrupt], ..facts() };
-        let actions = planned(&facts, false, BumpRequest::Never).alarms;
+        let actions = planned(&facts, BumpRequest::Never).alarms;
         assert_eq!(actions, [AlarmAction::Cleared(space), AlarmAction::Kept(corrupt)]);
     }
 
@@ -345,7 +334,7 @@ mod tests {
         let downgrade = |enabled| Some(Downgrade { enabled, target: "3.5.0".to_owned() });
         let dropped = |enabled| {
             let facts = Facts { downgrade: downgrade(enabled), ..facts() };
-            planned(&facts, false, BumpRequest::Never).downgrade_dropped
+            planned(&facts, BumpRequest::Never).downgrade_dropped
         };
         assert_eq!(dropped(true).as_deref(), Some("3.5.0"));
         assert_eq!(dropped(false), None);

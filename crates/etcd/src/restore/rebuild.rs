@@ -57,12 +57,6 @@ pub enum RebuildError {
     /// The external record source failed.
     #[error("{0}")]
     Records(RecordsFault),
-    /// The source has Kubernetes keys, but the plan assumed that it has none.
-    #[error(
-        "Kubernetes keys were found during the restore, but the plan did not expect them. \
-             Choose whether to bump the revision"
-    )]
-    KubernetesAfterAll,
 }
 
 /// The input of a rebuild.
@@ -343,10 +337,6 @@ impl<W: Write> Rebuild<'_, '_, W> {
         if filter.is_some_and(|survivors| !survivors.contains(position, key.revision)) {
             return Ok(());
         }
-        let unexpected = self.plan.is_some_and(|plan| plan.kubernetes_unexpected);
-        if unexpected && schema::is_kubernetes_record(&kv) {
-            return Err(RebuildError::KubernetesAfterAll);
-        }
         if let Some(attached_leases) = &mut self.attached_leases {
             attached_leases.add(&key, &kv);
         }
@@ -548,7 +538,7 @@ mod tests {
             let source = a_database(buckets);
             let db = Db::open(source).unwrap();
             let whole_source = a_database(&[(schema::KEY, &[&own])]);
-            let plan = a_plan(&Backend::open(whole_source).unwrap(), false, BumpRequest::Never);
+            let plan = a_plan(&Backend::open(whole_source).unwrap(), BumpRequest::Never);
             let mut records =
                 ExternalRecords((2..=6).rev().map(key).collect(), cut_off, Vec::new());
             let source = Source { records: Some(&mut records), ..Source::from(&db) };
@@ -605,7 +595,7 @@ mod tests {
         let cluster = InitialCluster::parse("a=http://h:1").unwrap().with_token("t").unwrap();
         let leases = LeaseAction::Restore;
         let request = Request { cluster, bump: BumpRequest::Never, leases };
-        let source_facts = a_source(&facts, false);
+        let source_facts = a_source(&facts);
         let plan = plan(&source_facts, &request).unwrap();
         assert_eq!(plan.alarms.len(), 3);
         let rebuilt = rebuild(source.db().into(), &plan, layout(), Vec::new()).unwrap();
@@ -628,17 +618,17 @@ mod tests {
         whole(writer.finish().unwrap())
     }
 
-    fn a_plan(source: &Backend<Vec<u8>>, kubernetes: bool, bump: BumpRequest) -> Plan {
+    fn a_plan(source: &Backend<Vec<u8>>, bump: BumpRequest) -> Plan {
         let facts = source.facts().unwrap();
         let cluster = InitialCluster::parse("a=http://h:1,b=http://i:1").unwrap();
         let cluster = cluster.with_token("t").unwrap();
         let leases = LeaseAction::Restore;
         let request = Request { cluster, bump, leases };
-        plan(&a_source(&facts, kubernetes), &request).unwrap()
+        plan(&a_source(&facts), &request).unwrap()
     }
 
-    fn a_source(facts: &Facts, kubernetes: bool) -> SourceFacts<'_> {
-        SourceFacts { facts, kubernetes, highest: Revision::default() }
+    fn a_source(facts: &Facts) -> SourceFacts<'_> {
+        SourceFacts { facts, highest: Revision::default() }
     }
 
     /// An external record source whose records have values.
@@ -677,7 +667,7 @@ mod tests {
             ];
             let mut records = ExternalPairs(records.into_iter(), Default::default());
             let (db, plain) = (Db::open(source.clone()).unwrap(), a_keyspace(200));
-            let a_plan = a_plan(&plain, false, BumpRequest::Never);
+            let a_plan = a_plan(&plain, BumpRequest::Never);
             let plan = action.map(|leases| Plan { leases, ..a_plan });
             let leased_from = Revision::new(3);
             // No live key uses lease 4, so it is not added.
@@ -738,7 +728,7 @@ mod tests {
         ]);
         let source = Backend::open(source).unwrap();
         assert!(source.facts().unwrap().downgrade.is_some());
-        let plan = a_plan(&source, false, BumpRequest::Never);
+        let plan = a_plan(&source, BumpRequest::Never);
         let rebuilt = rebuild(source.db().into(), &plan, layout(), Vec::new()).unwrap();
         let restored = Backend::open(whole(rebuilt.file)).unwrap();
         assert_eq!(restored.facts().unwrap().downgrade, None);
@@ -762,20 +752,10 @@ mod tests {
     }
 
     #[test]
-    fn unexpected_kubernetes_keys_fail_the_rebuild() {
-        // In a large keyspace, only a sample of the leaves is checked. The sample must include the
-        // last leaf, or the restore would reject its own plan.
+    fn kubernetes_keys_are_found_in_the_last_leaf() {
+        // In a large keyspace, only a sample of the leaves is checked.
         assert!(a_keyspace(120).holds_kubernetes().unwrap());
-        let source = a_keyspace(200);
-        assert!(source.holds_kubernetes().unwrap());
+        assert!(a_keyspace(200).holds_kubernetes().unwrap());
         assert!(!a_keyspace(201).holds_kubernetes().unwrap());
-        let unseen = a_plan(&source, false, BumpRequest::IfKubernetes);
-        let stopped = rebuild(source.db().into(), &unseen, layout(), Vec::new());
-        assert!(matches!(stopped, Err(RebuildError::KubernetesAfterAll)));
-        let wanted = a_plan(&source, false, BumpRequest::Never);
-        assert_eq!(
-            rebuild(source.db().into(), &wanted, layout(), Vec::new()).unwrap().records,
-            199
-        );
     }
 }

@@ -42,7 +42,7 @@ pub struct ExportOptions {
     #[arg(long)]
     pub compact: bool,
     /// Increase the revision by this amount, and export only the current version of each key; use
-    /// with --mark-compacted. For Kubernetes data that another tool will restore, use 1000000000.
+    /// with --mark-compacted. If another tool will restore the file, use 1000000000.
     #[arg(long, value_name = "AMOUNT")]
     pub bump_revision: Option<u64>,
     /// Mark all revisions before the bumped revision as compacted, so that watchers reload their

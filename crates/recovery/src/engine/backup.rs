@@ -4,7 +4,7 @@ use super::RecoverOptions;
 use crate::member::{BackupLabel, HostReport, ReplayReport, VotersAt};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
-use rekindle_etcd::restore::DEFAULT_QUOTA;
+use rekindle_etcd::restore::{DEFAULT_BUMP, DEFAULT_QUOTA};
 use rekindle_ops::restore::data_dir::quota::parse_setting;
 use rekindle_ops::restore::data_dir::{Original, RestoreOptions};
 use rekindle_ops::source::{Source, WalFault};
@@ -129,6 +129,10 @@ impl Backup {
         let mut restore = self.restore_options(options);
         restore.revisions.compact_revision =
             self.compact_revision.filter(|_| hosts.clone().all(|host| host.features.compacts));
+        if options.bump_revision.is_none() {
+            // The hosts' defaults depend on their versions. The executor raises the amount if necessary.
+            restore.revisions.set_bump(DEFAULT_BUMP);
+        }
         restore.copy &= hosts.all(|host| host.features.copies);
         restore
     }

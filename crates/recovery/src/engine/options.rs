@@ -42,12 +42,12 @@ pub struct RecoverOptions {
     /// hosts that you name are changed, and none of them may belong to the original
     #[arg(long, conflicts_with_all = ["all_members", "unless_newer", "declare_dead"])]
     pub copy: bool,
-    /// Restore only the current version of each key, and mark all old revisions as compacted. Kubernetes data is always
-    /// restored this way. Use it if the database would exceed the quota (NOSPACE).
+    /// Restore only the current version of each key, and mark all old revisions as compacted. A restore that bumps
+    /// the revision always does this. Use it if the database would exceed the quota (NOSPACE).
     #[arg(long)]
     pub compact: bool,
-    /// Increase the revision of restored data by this amount; use with --mark-compacted [default:
-    /// 0; for Kubernetes data, a multiple of 1000000000]
+    /// Increase the revision of restored data by this amount; use with --mark-compacted. 0 keeps
+    /// the revision [default: a multiple of 1000000000]
     #[arg(long, value_name = "AMOUNT")]
     pub bump_revision: Option<u64>,
     /// Mark all revisions before the bumped revision as compacted, so that watchers reload their

@@ -14,7 +14,9 @@ use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{Backend, HashRequest, Revision};
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::local_etcd::hold::{hold_unit, lacks_data};
-use rekindle_ops::restore::data_dir::{RestoreOptions, TargetOptions, check_data_dir, restore};
+use rekindle_ops::restore::data_dir::{
+    RestoreOptions, TargetOptions, bump_of_older_releases, check_data_dir, is_kubernetes, restore,
+};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::source::Source;
@@ -226,14 +228,22 @@ pub(super) fn check_quota(
     options: &RestoreOptions,
 ) -> Result<(), Failure> {
     let (data, wal) = data_paths(local, &Fence::locate(&RealDisk, &local.paths, id)?)?;
-    let options = with_host_defaults(local, options);
+    let mut options = with_host_defaults(local, options);
     // The check copies the database, so it is left out if there is clearly enough room.
     let size = data.join("member/snap/db").metadata().map_or(0, |it| it.len());
     if options.checks.quota_backend_bytes.is_none_or(|quota| size < quota / 4 * 3) {
         return Ok(());
     }
     let source = Source::open_unlocked(&data, wal.as_deref());
-    match source.and_then(|source| check_data_dir(context, source, &options)) {
+    let check = |source: Source| {
+        // As in `stage`, an older coordinator bumps only Kubernetes data.
+        if options.revisions.bump_revision.is_none() && !is_kubernetes(&source, &source.backend()?)?
+        {
+            options.revisions.set_bump(0);
+        }
+        check_data_dir(context, source, &options)
+    };
+    match source.and_then(check) {
         Err(failure) if failure.kind == FailureKind::QuotaExceeded => Err(failure),
         // A concurrent write looks like corruption. The restore reports any real fault.
         _ => Ok(()),
@@ -320,6 +330,11 @@ pub fn stage(
         members: None,
         ..options.target
     };
+    if options.revisions.bump_revision.is_none() {
+        // Only an older coordinator sends no amount, and its other hosts may be as old.
+        let amount = bump_of_older_releases(context, &options)?;
+        options.revisions.set_bump(amount);
+    }
     restore(context, &options)?;
     let staged = record_staged(local, &fence, Some(from))?;
     let _ = std::fs::remove_file(received);

@@ -262,6 +262,18 @@ pub(crate) struct HostNote {
     pub at_ms: i64,
     /// The reported state.
     pub state: NoteState,
+    /// The revision bump that the host offers for a restore, or that it restores with. `None` from a
+    /// host with version 0.4 or earlier, and from one that restores as those do.
+    pub bump: Option<u64>,
+}
+
+/// The restore that a host has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Choice {
+    /// Revision of the restore point.
+    pub revision: i64,
+    /// As in [`HostNote::bump`].
+    pub bump: Option<u64>,
 }
 
 /// The state of a host's data, as reported in a [`HostNote`].
@@ -294,9 +306,9 @@ impl HostNote {
         now.abs_diff(self.at_ms) <= NOTE_TTL_MS.unsigned_abs()
     }
 
-    /// The note's object name, relative to the notes directory. The name encodes the whole note.
+    /// The note's object name, relative to the notes directory. It encodes all but the bump.
     pub(crate) fn name(&self) -> String {
-        let Self { member, at_ms: at, state: noted } = self;
+        let Self { member, at_ms: at, state: noted, bump: _ } = self;
         match noted {
             NoteState::DataLost => format!("{member}/{at:020}-gone"),
             NoteState::HasData(cluster) => format!("{member}/{at:020}-here-{cluster:x}"),
@@ -307,8 +319,27 @@ impl HostNote {
         }
     }
 
-    /// Parses an object name. `None` if it is not a valid note.
-    pub(crate) fn parse(name: &str) -> Option<Self> {
+    /// The name of the object that announces the bump. It is separate from the note, because older
+    /// releases ignore a name that they do not know.
+    pub(crate) fn bump_name(&self) -> Option<String> {
+        Some(format!("{}{}", self.bump_prefix(), self.bump?))
+    }
+
+    fn bump_prefix(&self) -> String {
+        format!("{}/{:020}-bump-", self.member, self.at_ms)
+    }
+
+    /// Parses the object names in the notes directory, and ignores those that it does not know.
+    pub(crate) fn parse_all(names: &[&str]) -> Vec<Self> {
+        let with_bump = |note: Self| {
+            let prefix = note.bump_prefix();
+            let bump = names.iter().find_map(|name| name.strip_prefix(&*prefix)?.parse().ok());
+            Self { bump, ..note }
+        };
+        names.iter().filter_map(|name| Self::parse(name)).map(with_bump).collect()
+    }
+
+    fn parse(name: &str) -> Option<Self> {
         let (member, rest) = name.rsplit_once('/')?;
         let (at, noted) = rest.split_once('-')?;
         let cluster = |text| u64::from_str_radix(text, 16).ok();
@@ -321,7 +352,7 @@ impl HostNote {
             }
             _ => return None,
         };
-        Some(Self { member: member.to_owned(), at_ms: at.parse().ok()?, state: noted })
+        Some(Self { member: member.to_owned(), at_ms: at.parse().ok()?, state: noted, bump: None })
     }
 }
 
@@ -342,13 +373,20 @@ pub(crate) fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Op
     }
 }
 
-/// Whether the member's last note in shared storage equals `noted` and is recent enough not to need
-/// repeating.
-pub(crate) fn is_already_noted(notes: &[HostNote], own: &str, noted: NoteState, now: i64) -> bool {
-    let last = last_note(notes, own);
-    last.is_some_and(|last| {
-        last.state == noted && now.abs_diff(last.at_ms) < NOTE_REFRESH_MS.unsigned_abs()
+/// Whether the member's last note in shared storage reports lost data, offers `bump`, and is recent
+/// enough not to need repeating.
+pub(crate) fn is_loss_noted(notes: &[HostNote], own: &str, bump: u64, now: i64) -> bool {
+    last_note(notes, own).is_some_and(|last| {
+        (last.state, last.bump) == (NoteState::DataLost, Some(bump))
+            && now.abs_diff(last.at_ms) < NOTE_REFRESH_MS.unsigned_abs()
     })
+}
+
+/// The revision bump that the last notes of all hosts announce. `None` unless they are equal.
+pub(crate) fn announced_bump(notes: &[HostNote], all: &[String]) -> Option<u64> {
+    let mut bumps = all.iter().map(|name| last_note(notes, name)?.bump);
+    let first = bumps.next()??;
+    bumps.all(|bump| bump == Some(first)).then_some(first)
 }
 
 /// The cluster ID that these hosts reported most recently. Each restore creates a new ID, so an
@@ -364,31 +402,34 @@ pub(crate) fn last_cluster(notes: &[HostNote], all: &[String]) -> Option<u64> {
     notes.filter_map(of).max().map(|(_, cluster)| cluster)
 }
 
-/// The revisions of `cluster` that hosts other than `own` are restoring or have just restored. The
+/// The restores of `cluster` that hosts other than `own` are running or have just finished. The
 /// first is the one to adopt: that of a finished restore, or else the one that was chosen first.
-pub(crate) fn chosen_revisions(
+pub(crate) fn chosen_restores(
     notes: &[HostNote],
     own: &str,
     all: &[String],
     cluster: u64,
     now: i64,
-) -> Vec<i64> {
+) -> Vec<Choice> {
     let choice = |name: &String| {
         let note = last_note(notes, name).filter(|note| name != own && note.is_recent(now))?;
         match note.state {
             // The restore that created `cluster` belongs to an earlier loss.
             NoteState::Restored { revision, cluster: created } if created != cluster => {
-                Some((0, note.at_ms, revision))
+                Some((0, note.at_ms, Choice { revision, bump: note.bump }))
             }
-            NoteState::Restoring(revision) => Some((1, note.at_ms, revision)),
+            NoteState::Restoring(revision) => {
+                Some((1, note.at_ms, Choice { revision, bump: note.bump }))
+            }
             _ => None,
         }
     };
     let choices = BTreeSet::from_iter(all.iter().filter_map(choice));
-    choices.into_iter().map(|(_, _, revision)| revision).collect()
+    choices.into_iter().map(|(_, _, choice)| choice).collect()
 }
 
-fn last_note<'a>(notes: &'a [HostNote], member: &str) -> Option<&'a HostNote> {
+/// The newest note of `member`.
+pub(crate) fn last_note<'a>(notes: &'a [HostNote], member: &str) -> Option<&'a HostNote> {
     notes.iter().filter(|note| note.member == member).max_by_key(|note| note.at_ms)
 }
 
@@ -527,7 +568,7 @@ mod tests {
     }
 
     fn note(member: &str, at: i64, noted: NoteState) -> HostNote {
-        HostNote { member: member.to_owned(), at_ms: at, state: noted }
+        HostNote { member: member.to_owned(), at_ms: at, state: noted, bump: None }
     }
 
     #[test]
@@ -566,7 +607,10 @@ mod tests {
     #[test]
     fn a_host_adopts_the_point_that_others_have_chosen() {
         let all = ["a", "b", "c"].map(str::to_owned);
-        let chosen = |notes: &[HostNote]| chosen_revisions(notes, "a", &all, 7, 100);
+        let chosen = |notes: &[HostNote]| {
+            let choices = chosen_restores(notes, "a", &all, 7, 100);
+            choices.iter().map(|choice| choice.revision).collect::<Vec<_>>()
+        };
         let restoring = |member, at, revision| note(member, at, NoteState::Restoring(revision));
         let restored = |cluster| note("c", 9, NoteState::Restored { revision: 60, cluster });
         assert_eq!(chosen(&[restoring("a", 1, 40), restoring("b", 3, 50)]), [50]);
@@ -599,11 +643,32 @@ mod tests {
 
     #[test]
     fn recent_note_is_not_repeated() {
-        let noted = [note("a", 0, NoteState::DataLost), note("b", 9, NoteState::HasData(7))];
-        assert!(is_already_noted(&noted, "a", NoteState::DataLost, NOTE_REFRESH_MS - 1));
-        assert!(!is_already_noted(&noted, "a", NoteState::DataLost, NOTE_REFRESH_MS));
-        assert!(!is_already_noted(&noted, "b", NoteState::DataLost, 10));
-        assert!(!is_already_noted(&noted, "c", NoteState::DataLost, 10));
+        let lost = HostNote { bump: Some(5), ..note("a", 0, NoteState::DataLost) };
+        let noted = [lost, note("b", 9, NoteState::HasData(7))];
+        assert!(is_loss_noted(&noted, "a", 5, NOTE_REFRESH_MS - 1));
+        assert!(!is_loss_noted(&noted, "a", 5, NOTE_REFRESH_MS));
+        assert!(!is_loss_noted(&noted, "a", 6, 10));
+        assert!(!is_loss_noted(&noted, "b", 5, 10));
+        assert!(!is_loss_noted(&noted, "c", 5, 10));
+    }
+
+    #[test]
+    fn bump_is_announced_only_by_the_last_notes_of_all_hosts() {
+        let all = ["a", "b"].map(str::to_owned);
+        let announced = |offers: &[(&str, i64, Option<u64>)]| {
+            let mut names = Vec::new();
+            for (member, at, bump) in offers {
+                let lost = HostNote { bump: *bump, ..note(member, *at, NoteState::DataLost) };
+                names.extend(lost.bump_name().into_iter().chain([lost.name()]));
+            }
+            let names: Vec<_> = names.iter().map(String::as_str).collect();
+            announced_bump(&HostNote::parse_all(&names), &all)
+        };
+        assert_eq!(announced(&[("a", 1, Some(5)), ("b", 1, Some(5))]), Some(5));
+        assert_eq!(announced(&[("a", 1, Some(5)), ("b", 1, None), ("b", 2, Some(5))]), Some(5));
+        assert_eq!(announced(&[("a", 1, Some(5)), ("b", 1, Some(5)), ("b", 2, None)]), None);
+        assert_eq!(announced(&[("a", 1, Some(5)), ("b", 1, Some(6))]), None);
+        assert_eq!(announced(&[("a", 1, Some(5))]), None);
     }
 
     #[test]

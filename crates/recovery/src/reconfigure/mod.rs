@@ -25,10 +25,12 @@ use rekindle_client::Client;
 use rekindle_config::parse_duration;
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::InitialCluster;
+use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::restore::data_dir::{
-    RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions, restore,
+    RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions, bump_of_older_releases,
+    restore,
 };
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
@@ -67,6 +69,10 @@ pub struct ReconfigureOptions {
     /// In a restore, write only the current version of each key, and mark all old revisions as compacted.
     #[arg(long)]
     pub compact: bool,
+    /// In a restore, increase the revision by this amount, and mark all earlier revisions as
+    /// compacted. 0 keeps the revision. Use the same amount on all hosts [default: 1000000000]
+    #[arg(long, value_name = "AMOUNT")]
+    pub bump_revision: Option<u64>,
     /// Database size limit that etcd will run with, in bytes. The restore is refused if the
     /// database is larger. Defaults to the quota in the manifest or systemd unit. If neither sets a
     /// quota, etcd's default of 2 GiB is used, unless the backup is already larger
@@ -134,7 +140,8 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
             local.name
         )));
     }
-    let archives = options.archives(context, Rendezvous::new(&cluster).map_err(invalid)?);
+    let rendezvous = Rendezvous::new(&cluster, options.bump_revision.unwrap_or(DEFAULT_BUMP));
+    let archives = options.archives(context, rendezvous.map_err(invalid)?);
     let local_data = inspect_data_dir(&local)?;
     let answer = compare_with_cluster(context, options, &local, &local_data)?;
     let local_data = prepared_learner(&local, &local_data, &answer).unwrap_or(local_data);
@@ -380,7 +387,7 @@ fn restore_member(
         return Err(Failure::usage("no archive was given to restore from"));
     };
     rekindle_ops::access::storage_check::ensure_can_coordinate(point.archive.store())?;
-    let restore_options = RestoreOptions {
+    let mut restore_options = RestoreOptions {
         source: Some(point.archive.store().location().into()),
         point: exact_point(point.revision, point.timeline),
         revisions: RevisionOptions {
@@ -405,6 +412,15 @@ fn restore_member(
         yes: true,
         ..RestoreOptions::default()
     };
+    let bump = point.bump.map_or_else(|| bump_of_older_releases(context, &restore_options), Ok)?;
+    restore_options.revisions.set_bump(bump);
+    if point.bump.is_none() && bump == 0 {
+        context.warn(
+            "the revision will not be bumped, because the hosts have not all announced the same \
+             amount. A host has an older version, or another --bump-revision. Restart the clients \
+             that watch keys",
+        );
+    }
     // `Restoring` allows a retry after a failure. `Restored` prevents a second restore from the
     // same point.
     rendezvous.choose(point, &local.name)?;
@@ -429,7 +445,7 @@ fn restore_member(
         ));
     };
     let note_state = NoteState::Restored { revision: point.revision, cluster };
-    Ok(rendezvous.publish_note(&point.archive, &local.name, note_state)?)
+    Ok(rendezvous.publish_note(&point.archive, &local.name, note_state, point.bump)?)
 }
 
 fn write_environment(

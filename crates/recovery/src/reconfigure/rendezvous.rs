@@ -2,8 +2,8 @@
 //! through the archives' storage.
 
 use crate::plan::reconfigure::{
-    ArchiveState, HostNote, NoteState, chosen_revisions, correcting_note, count_lost_hosts,
-    is_already_noted, last_cluster,
+    ArchiveState, Choice, HostNote, NoteState, announced_bump, chosen_restores, correcting_note,
+    count_lost_hosts, is_loss_noted, last_cluster, last_note,
 };
 use jiff::Timestamp;
 use rekindle_archive::format::TimelineId;
@@ -45,6 +45,8 @@ pub(super) struct Rendezvous {
     members: Vec<String>,
     /// Storage directory in which the hosts record the state of their data.
     directory: String,
+    /// The revision bump that this host offers for a restore.
+    offered_bump: u64,
 }
 
 /// The restore point to use from an archive: the one that other hosts have chosen, or else the
@@ -55,6 +57,9 @@ pub(super) struct NewestPoint {
     /// Whether another host is restoring this point, or has restored it.
     is_chosen: bool,
     pub revision: i64,
+    /// The revision bump that another host has chosen, or else that all hosts have announced. `None`
+    /// if the hosts restore as older releases do.
+    pub bump: Option<u64>,
     /// The archive's newest point, which may be later than `revision`.
     opened: ArchivePoint,
     pub timeline: TimelineId,
@@ -63,42 +68,63 @@ pub(super) struct NewestPoint {
 }
 
 impl Rendezvous {
-    pub(super) fn new(cluster: &InitialCluster) -> Result<Self, ClusterFault> {
+    pub(super) fn new(cluster: &InitialCluster, offered_bump: u64) -> Result<Self, ClusterFault> {
         // Derive the ID without a token, because every restored cluster gets a new token.
         let id = cluster.with_token("")?.id;
         let members = cluster.iter().map(|(name, _)| name.to_owned()).collect();
-        Ok(Self { members, directory: format!("{NOTES_PREFIX}/{id}") })
+        Ok(Self { members, directory: format!("{NOTES_PREFIX}/{id}"), offered_bump })
     }
 
     fn read_notes(&self, archive: &Archive) -> Result<Vec<HostNote>, StoreError> {
         let listed = archive.store().list(&self.directory)?;
-        let name =
-            |it: &str| HostNote::parse(it.strip_prefix(&*self.directory)?.strip_prefix('/')?);
-        Ok(listed.iter().filter_map(|it| name(&it.name)).collect())
+        let prefix = format!("{}/", self.directory);
+        let names: Vec<_> =
+            listed.iter().filter_map(|object| object.name.strip_prefix(&*prefix)).collect();
+        Ok(HostNote::parse_all(&names))
     }
 
-    /// The revisions of `cluster` that other hosts have chosen.
-    fn chosen_by_others(&self, notes: &[HostNote], own_name: &str, cluster: ClusterId) -> Vec<i64> {
+    /// The restores of `cluster` that other hosts have chosen.
+    fn chosen_by_others(
+        &self,
+        notes: &[HostNote],
+        own_name: &str,
+        cluster: ClusterId,
+    ) -> Vec<Choice> {
         let now = Timestamp::now().as_millisecond();
-        chosen_revisions(notes, own_name, &self.members, cluster.0, now)
+        chosen_restores(notes, own_name, &self.members, cluster.0, now)
     }
 
     /// Announces that this host restores `point`. Fails if another host has chosen differently: of
     /// two that announce at once, at least one sees the other.
     pub(super) fn choose(&self, point: &NewestPoint, own_name: &str) -> Result<(), Failure> {
-        self.publish_note(&point.archive, own_name, NoteState::Restoring(point.revision))?;
+        self.publish_note(
+            &point.archive,
+            own_name,
+            NoteState::Restoring(point.revision),
+            point.bump,
+        )?;
         let notes = self.read_notes(&point.archive)?;
         let chosen = self.chosen_by_others(&notes, own_name, point.cluster);
-        let Some(other) = chosen.into_iter().find(|revision| *revision != point.revision) else {
+        let own = Choice { revision: point.revision, bump: point.bump };
+        let Some(other) = chosen.into_iter().find(|choice| *choice != own) else {
             return Ok(());
         };
-        self.publish_note(&point.archive, own_name, NoteState::DataLost)?;
-        let message = format!(
-            "{own_name}: another host has chosen to restore revision {other} instead of {}",
-            point.revision
-        );
+        self.publish_loss(&point.archive, own_name)?;
+        let message = if other.revision == own.revision {
+            format!("{own_name}: another host has chosen a different revision bump")
+        } else {
+            format!(
+                "{own_name}: another host has chosen to restore revision {} instead of {}",
+                other.revision, own.revision
+            )
+        };
         Err(Failure::new(Code::Transient, message)
             .remedy("wait. This check runs again each time the service manager restarts etcd"))
+    }
+
+    /// Reports that `member`'s data is lost, and offers this host's revision bump.
+    fn publish_loss(&self, archive: &Archive, member: &str) -> Result<(), StoreError> {
+        self.publish_note(archive, member, NoteState::DataLost, Some(self.offered_bump))
     }
 
     /// Publishes a note about the state of `member`'s data to all hosts that use this archive.
@@ -107,14 +133,18 @@ impl Rendezvous {
         archive: &Archive,
         member: &str,
         state: NoteState,
+        bump: Option<u64>,
     ) -> Result<(), StoreError> {
-        let note =
-            HostNote { member: member.to_owned(), at_ms: Timestamp::now().as_millisecond(), state };
-        let name = format!("{}/{}", self.directory, note.name());
-        match archive.store().create(&name, b"{}\n".to_vec()) {
-            Err(error) if error.kind == StoreErrorKind::Exists => Ok(()),
-            created => created,
+        let at_ms = Timestamp::now().as_millisecond();
+        let note = HostNote { member: member.to_owned(), at_ms, state, bump };
+        // The bump comes first, so that the note is never stored without it.
+        for name in note.bump_name().into_iter().chain([note.name()]) {
+            match archive.store().create(&format!("{}/{name}", self.directory), b"{}\n".to_vec()) {
+                Err(error) if error.kind == StoreErrorKind::Exists => {}
+                created => created?,
+            }
         }
+        Ok(())
     }
 }
 
@@ -163,8 +193,9 @@ impl CandidateArchives {
         // restore different data.
         let now = Timestamp::now().as_millisecond();
         let (rendezvous, archive) = (&self.rendezvous, &point.archive);
-        if !is_already_noted(&rendezvous.read_notes(archive)?, own_name, NoteState::DataLost, now) {
-            rendezvous.publish_note(archive, own_name, NoteState::DataLost)?;
+        if !is_loss_noted(&rendezvous.read_notes(archive)?, own_name, rendezvous.offered_bump, now)
+        {
+            rendezvous.publish_loss(archive, own_name)?;
         }
         // List the notes after writing ours, so that two hosts that write at once see each other.
         let all = &rendezvous.members;
@@ -234,12 +265,14 @@ impl CandidateArchives {
         // What has reached the archive since another host chose its point is left out.
         let (cluster, newest) = (point.entry.cluster(), point.revision().get());
         let chosen = self.rendezvous.chosen_by_others(&notes, own_name, cluster);
-        let chosen = chosen.first().copied().filter(|chosen| *chosen <= newest);
+        let chosen = chosen.first().copied().filter(|chosen| chosen.revision <= newest);
+        let announced = || announced_bump(&notes, &self.rendezvous.members);
         Ok(Some(NewestPoint {
             archive,
             cluster,
             is_chosen: chosen.is_some(),
-            revision: chosen.unwrap_or(newest),
+            revision: chosen.map_or(newest, |chosen| chosen.revision),
+            bump: chosen.map_or_else(announced, |chosen| chosen.bump),
             timeline: point.entry.timeline(),
             is_from_last_cluster: last.is_some(),
             opened: point,
@@ -251,7 +284,7 @@ impl CandidateArchives {
     pub(super) fn report_join(&self, own_name: &str, cluster: u64) {
         if let (Some(point), _) = self.newest_point(own_name) {
             let state = NoteState::Restored { revision: point.revision, cluster };
-            let _ = self.rendezvous.publish_note(&point.archive, own_name, state);
+            let _ = self.rendezvous.publish_note(&point.archive, own_name, state, point.bump);
         }
     }
 
@@ -291,6 +324,12 @@ impl CandidateArchives {
         let Some(archive) = archive else { return Ok(()) };
         let notes = self.rendezvous.read_notes(&archive).map_err(|error| error.to_string())?;
         let Some(state) = correcting_note(&notes, own_name, cluster) else { return Ok(()) };
-        self.rendezvous.publish_note(&archive, own_name, state).map_err(|error| error.to_string())
+        // The note that completes an interrupted restore keeps its bump.
+        let restoring =
+            last_note(&notes, own_name).filter(|_| matches!(state, NoteState::Restored { .. }));
+        let bump = restoring.and_then(|note| note.bump);
+        self.rendezvous
+            .publish_note(&archive, own_name, state, bump)
+            .map_err(|error| error.to_string())
     }
 }

@@ -255,7 +255,7 @@ fn client_warnings(found: &Preview, latest_revision: Option<i64>) -> Vec<String>
     if let Some(latest) = latest_revision.filter(|latest| *latest > restored) {
         warnings.push(format!(
             "the revision goes back from {latest} to {restored}, so clients that watch keys will \
-             miss changes. Restart them afterwards, or create a new EtcdRestore with \
+             miss changes. Restart them afterwards, or create a new EtcdRestore without \
              spec.overrides.bumpRevision"
         ));
     }

@@ -2,6 +2,7 @@
 
 use crate::capture::harness::{Place, hash, put, revision_of};
 use crate::harness::{DEADLINE, done, rekindle};
+use crate::restore::command::KEEP_REVISION;
 use rekindle_archive::{Archive, Store};
 use rekindle_client::{Client, Compaction, Config, Put};
 use rekindle_etcd::Revision;
@@ -106,14 +107,14 @@ fn check_history_is_the_clusters(version: Version) {
     wait_for_recorded_compaction(&place, last);
     capturing.stop();
 
-    let latest = boot(version, &place.at("latest"), &[], LIVE_ONLY);
+    let latest = boot(version, &place.at("latest"), &[KEEP_REVISION], LIVE_ONLY);
     assert_eq!(hash(&latest, last), hash(&cluster, last));
     assert_eq!(keys(&latest, last - 5).unwrap(), keys(&cluster, last - 5).unwrap());
     assert_eq!(keys(&latest, last - 6), None);
     assert_eq!(put(&latest, "written", "1"), last + 1);
 
     // Later compactions do not apply to an earlier restore point.
-    let earlier = boot(version, &place.at(middle), &[QUOTA], LIVE_ONLY);
+    let earlier = boot(version, &place.at(middle), &[QUOTA, KEEP_REVISION], LIVE_ONLY);
     assert_eq!(hash(&earlier, middle), hash_in_middle);
     assert_eq!(keys(&earlier, middle - 5).unwrap(), keys_in_middle.unwrap());
 
@@ -172,15 +173,15 @@ fn a_backup_at_nospace_is_refused_and_fits_with_compact() {
     let small = "--quota-backend-bytes=3145728";
     for source in [&snapshot, &place.at("latest")] {
         let sites = Sites::new(Members(1));
-        assert!(restore(source, &sites, &["--compact"]).status.success());
+        assert!(restore(source, &sites, &[small]).status.success());
         let before = std::fs::read(database(&sites)).unwrap();
-        for flags in [&[small][..], &[small, "--dry-run"]] {
+        for flags in [&[small, KEEP_REVISION][..], &[small, KEEP_REVISION, "--dry-run"]] {
             assert_eq!(restore(source, &sites, flags).status.code(), Some(4), "{flags:?}");
             assert!(std::fs::read(database(&sites)).unwrap() == before);
         }
         assert_eq!(drill(version, source, place.path(), &[small]).status.code(), Some(4));
 
-        let restored = boot(version, source, &[small, "--compact"], LIVE_ONLY);
+        let restored = boot(version, source, &[small, KEEP_REVISION, "--compact"], LIVE_ONLY);
         assert_eq!(keys(&restored, last).unwrap(), keys(&cluster, last).unwrap());
         put(&restored, "written", "1");
     }

@@ -7,6 +7,7 @@
 use crate::capture::harness::{KvHash, Place, hash, put};
 use crate::capture::workload::{Done, Keyspace, Workload};
 use crate::harness::done;
+use crate::restore::command::KEEP_REVISION;
 use rekindle_bolt::Scan;
 use rekindle_browse::KeyFilter;
 use rekindle_datadir::FileSource;
@@ -144,13 +145,14 @@ fn check_restores(place: &Place, work: &Workload, flags: &[&str]) {
 fn restored(point: &str, flags: &[&str]) -> Sites {
     let sites = Sites::new(Members(1));
     let site = sites.iter().next().unwrap();
-    let restore: [&str; 7] = [
+    let restore: [&str; 8] = [
         "restore",
         point,
         &format!("--name={}", site.name()),
         &format!("--initial-cluster={}", sites.initial_cluster()),
         &format!("--initial-advertise-peer-urls={}", site.peer_url()),
         &format!("--data-dir={}", site.data_dir().display()),
+        KEEP_REVISION,
         // The early revisions predate authentication.
         "--accept-auth-from=point",
     ];

@@ -5,6 +5,7 @@ use crate::compatibility::schema::elements;
 use crate::compatibility::sessions::{add_words, differences_of_output};
 use crate::harness::{bare, told};
 use crate::recovery::scene::Scene;
+use crate::restore::command::KEEP_REVISION;
 use rekindle_testkit::etcd::Host;
 use serde_json::Value;
 use std::path::Path;
@@ -41,6 +42,10 @@ fn replay(session: &str) {
             ];
             let mut command = bare();
             add_words(command.current_dir(&directory), line, &placeholders);
+            // The recording has the restored revision, which that version did not bump.
+            if step["values"]["/plan/action"] == "restore" {
+                command.arg(KEEP_REVISION);
+            }
             let output = command.output().unwrap();
             let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             let mut found = differences_of_output(&step, Path::new(&directory), &output);

@@ -3,6 +3,7 @@
 use crate::compatibility::golden::{self, Release, Scratch, for_each_release};
 use crate::compatibility::schema::{add_shape, elements, fields};
 use crate::harness::{BINARY, Background, DEADLINE};
+use crate::restore::command::KEEP_REVISION;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{HeldPort, Version};
@@ -14,6 +15,10 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Instant;
+
+/// The sessions that have recorded the HashKV or the history of restored data. Version 0.4 and earlier
+/// did not bump its revision, so their `restore` declines the bump.
+const RECORDED_WITHOUT_BUMP: [&str; 4] = ["archives", "histories", "names", "on-host"];
 
 /// The fields and types in a command's output.
 fn shape(format: &str, output: &str) -> BTreeSet<String> {
@@ -151,6 +156,10 @@ fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch
         }
         let (line, mut command) = (step["run"].as_str().unwrap(), scratch.rekindle(&[]));
         add_words(&mut command, line, &placeholders);
+        if RECORDED_WITHOUT_BUMP.contains(&session) && line.split(' ').any(|word| word == "restore")
+        {
+            command.arg(KEEP_REVISION);
+        }
         let run = if step["exit"].is_null() { differences_of_stream } else { differences };
         found.extend(run(&step, command).iter().map(|difference| format!("{line}: {difference}")));
     }

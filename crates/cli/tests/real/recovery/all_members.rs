@@ -160,6 +160,10 @@ fn the_configuration_sets_the_revision_bump() {
     scene.configure(host, &host.stop, "  recover: {bumpRevision: 1000, markCompacted: true}\n");
     done(recover(&scene, &[]));
     assert_eq!(scene.hosts.etcdctl_json(&["get", "/0"])["header"]["revision"], 1006);
+    host.lose();
+    scene.configure(host, &host.stop, "  recover: {bumpRevision: 0}\n");
+    done(recover(&scene, &[]));
+    assert_eq!(scene.revision(), 6);
 }
 
 /// Asserts a refusal for `reason`, in a dry run too, and then runs the command that it advises.

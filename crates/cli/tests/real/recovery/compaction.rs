@@ -2,6 +2,7 @@
 
 use crate::harness::{done, failed, told};
 use crate::recovery::scene::Scene;
+use crate::restore::command::KEEP_REVISION;
 
 #[test]
 fn a_recovery_that_exceeds_the_quota_is_refused_and_fits_with_compact() {
@@ -9,8 +10,13 @@ fn a_recovery_that_exceeds_the_quota_is_refused_and_fits_with_compact() {
     (0..12).for_each(|_| scene.hosts.put("/0", &"x".repeat(100_000)));
     scene.save();
     let archive = scene.path("archive");
-    let words =
-        ["--from=backup", "--although-it-serves", "--quota-backend-bytes=1000000", &archive];
+    let words = [
+        "--from=backup",
+        "--although-it-serves",
+        "--quota-backend-bytes=1000000",
+        KEEP_REVISION,
+        &archive,
+    ];
     let compact = [&words[..], &["--compact"]].concat();
 
     let refused = scene.run(&words);
@@ -38,8 +44,9 @@ fn the_data_of_a_member_is_checked_against_the_quota_in_a_dry_run() {
     scene.hosts.etcdctl(&["snapshot", "save", &scene.path("commit.db")]);
     let words = ["--from=m0", "--allow-healthy-cluster", "--quota-backend-bytes=1000000"];
 
-    let refusal = failed(4, scene.recover(&words).arg("--dry-run"));
+    let refusal = failed(4, scene.recover(&words).args(["--dry-run", KEEP_REVISION]));
     assert!(refusal.contains("database space exceeded"), "{refusal}");
-    done(scene.recover(&words).arg("--compact"));
+    // The default bump leaves out the old revisions.
+    done(scene.recover(&words));
     scene.has(1);
 }

@@ -4,6 +4,7 @@ use crate::harness::{done, exits, failed, rekindle};
 use crate::recovery::all_members::{advised, recover};
 use crate::recovery::harness::pasted;
 use crate::recovery::scene::Scene;
+use crate::restore::command::KEEP_REVISION;
 use rekindle_testkit::etcd::Host;
 use serde_json::Value;
 use std::fs;
@@ -153,7 +154,7 @@ fn a_cluster_without_a_backup_is_known_by_its_origin() {
     scene.fill(0, 8);
     scene.save();
     let archive = scene.path("archive");
-    done(recover(&scene, &[&scene.path("archive@4"), ANYWAY]));
+    done(recover(&scene, &[&scene.path("archive@4"), ANYWAY, KEEP_REVISION]));
     assert_eq!((keys_at(&archive, "latest"), keys_at(&archive, "9")), (3, 8));
     // The backup has a higher revision than the disk, but the disk is newer.
     scene.fill(100, 101);

@@ -2,6 +2,7 @@
 
 use crate::harness::{done, exits, told};
 use crate::recovery::scene::Scene;
+use crate::restore::command::BUMP;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use std::fs;
@@ -101,12 +102,12 @@ fn reports_member_whose_hash_cannot_be_verified() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     scene.save();
-    let other = "s/\"hash\":[0-9]*/\"hash\":7/;s/\"compactRevision\":-1/\"compactRevision\":3/";
+    let other = "s/\"hash\":[0-9]*/\"hash\":7/;s/\"compactRevision\":[0-9]*/\"compactRevision\":3/";
     scene.lie("", "stage", other);
     let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
     let text = exits(0, scene.recover(&words)).all();
     assert!(text.contains("0 of 1 members report this HashKV"), "{text}");
-    assert!(text.contains("different revisions (0 and 3)"), "{text}");
+    assert!(text.contains(&format!("different revisions ({} and 3)", BUMP + 6)), "{text}");
     scene.has(5);
 }
 
@@ -123,7 +124,7 @@ fn explains_a_hash_that_an_early_write_prevents() {
     fs::write(&config, fs::read_to_string(&config).unwrap().replace(&host.start, &start)).unwrap();
 
     let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
-    let text = done(scene.recover(&words).args(["--bump-revision=1000", "--mark-compacted"]));
+    let text = done(scene.recover(&words));
     assert!(text.contains("0 of 1 members") && text.contains("not a sign of corruption"), "{text}");
 }
 

@@ -26,7 +26,7 @@ fn replace_clears_the_corrupt_alarm_of_the_discarded_member() {
 /// A watcher resumes after the last revision that it saw. Without the bump, it would wait for that
 /// revision and miss the changes before it.
 #[test]
-fn a_bumped_recovery_cancels_the_watches_of_the_old_cluster() {
+fn a_recovery_cancels_the_watches_of_the_old_cluster() {
     let scene = Scene::new(1);
     scene.fill(0, 5);
     scene.save();
@@ -34,8 +34,7 @@ fn a_bumped_recovery_cancels_the_watches_of_the_old_cluster() {
     let seen = scene.hosts.etcdctl_json(&["get", "/0"])["header"]["revision"].as_i64().unwrap();
 
     let latest = format!("{}@latest", scene.path("archive"));
-    let bump = ["--bump-revision=1000", "--mark-compacted"];
-    done(scene.recover(&[&latest, "--allow-healthy-cluster"]).args(bump));
+    done(scene.recover(&[&latest, "--allow-healthy-cluster"]));
     let endpoints = scene.hosts.endpoints();
     let watch = format!("exec etcdctl --endpoints={endpoints} watch --prefix / --rev={}", seen + 1);
     Logged::start(pasted(&watch, scene.path("").as_ref())).wait_for("has been compacted");

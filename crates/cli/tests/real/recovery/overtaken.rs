@@ -111,7 +111,7 @@ fn disks_from_before_a_recovery_lack_the_writes_of_the_recovered_cluster() {
     scene.fill(100, 110);
     assert!(finding(&scene, "WentBack").is_some());
     save_conflicting(&scene);
-    scene.hosts.etcdctl(&["compact", "--physical", "16"]);
+    scene.hosts.etcdctl(&["compact", "--physical", &(scene.revision() - 2).to_string()]);
     restore_lost_writes(&scene);
     scene.has(10);
 }

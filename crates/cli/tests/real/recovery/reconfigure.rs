@@ -2,6 +2,7 @@
 
 use crate::harness::{done, rekindle, told};
 use crate::recovery::harness::member;
+use crate::restore::command::{BUMP, KEEP_REVISION};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Certificates, Host, Hosts, Members};
@@ -277,6 +278,51 @@ fn late_mounted_disk_does_not_count_as_lost() {
     scene.is_refused(hosts.host(1), 5, "1 of 3 hosts");
     hosts.host(2).lose();
     scene.is_refused(hosts.host(2), 5, "2 of 3 hosts");
+}
+
+/// Loses all disks, and restores each host with `flags`. `meanwhile` runs when all but the last have
+/// reported their loss. Returns the revision of the cluster that all three members then form.
+fn restored_revision(flags: &[&str], meanwhile: impl FnOnce(&Scene)) -> i64 {
+    let scene = Scene::new();
+    let hosts = &scene.hosts;
+    hosts.etcdctl(&["put", "/a", "value"]);
+    scene.save();
+    hosts.iter().for_each(Host::lose);
+    let run = |number, code| {
+        let output = scene.reconfigure(hosts.host(number), flags);
+        assert_eq!(output.status.code(), Some(code), "{}", told(&output));
+    };
+    run(0, 5);
+    run(1, 5);
+    meanwhile(&scene);
+    for number in [2, 0, 1] {
+        run(number, 0);
+    }
+    hosts.iter().for_each(|host| scene.start_etcd(host));
+    hosts.wait_until_they_serve();
+    let found = hosts.etcdctl_json(&["get", "/a"]);
+    assert_eq!(found["count"], 1);
+    found["header"]["revision"].as_i64().unwrap()
+}
+
+#[test]
+fn a_restore_has_the_bump_that_all_hosts_announce() {
+    assert_eq!(restored_revision(&[], |_| {}), BUMP + 2);
+    assert_eq!(restored_revision(&[KEEP_REVISION], |_| {}), 2);
+}
+
+/// m0 reports its loss as version 0.4 does. It is upgraded after m2 has restored, and must follow m2.
+#[test]
+fn no_host_bumps_plain_data_if_one_has_announced_no_bump() {
+    let remove_announcement = |scene: &Scene| {
+        let mut notes = rekindle_testkit::content::files(scene.archive().as_ref());
+        notes.retain(|path| {
+            path.to_str().is_some_and(|it| it.contains("/m0/") && it.contains("-bump-"))
+        });
+        let [announcement] = &notes[..] else { panic!("{notes:?}") };
+        fs::remove_file(announcement).unwrap();
+    };
+    assert_eq!(restored_revision(&[], remove_announcement), 2);
 }
 
 /// A failed restore is retried at the next start.

@@ -3,6 +3,7 @@
 use crate::harness::{BINARY, done, exits, rekindle, told};
 use crate::recovery::harness::{at_a_terminal, killed_after, member, pasted};
 use crate::recovery::scene::Scene;
+use crate::restore::command::BUMP;
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::content::program;
@@ -159,14 +160,15 @@ fn a_named_backup_is_restored_on_a_healthy_cluster() {
     scene.fill(5, 6);
     let latest = format!("{}@latest", scene.path("archive"));
     let text = done(scene.recover(&[&latest, "--allow-healthy-cluster"]));
-    assert!(text.contains("can miss changes") && text.contains("accepted a test write"), "{text}");
+    assert!(text.contains("accepted a test write"), "{text}");
+    assert_eq!(scene.revision(), BUMP + 6);
     scene.has(5);
     scene.fill(5, 6);
     let bumped =
         [&*snapshot, "--allow-healthy-cluster", "--bump-revision=1000", "--mark-compacted"];
     done(scene.recover(&bumped));
+    assert_eq!(scene.revision(), 1006);
     scene.has(5);
-    assert!(scene.hosts.etcdctl_json(&["get", "/0"])["header"]["revision"].as_i64() > Some(1000));
 }
 
 #[test]

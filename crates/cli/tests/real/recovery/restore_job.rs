@@ -1,6 +1,7 @@
 //! Tests the tasks of an EtcdRestore, in the order in which the operator runs them.
 
 use crate::harness::{done, rekindle};
+use crate::restore::command::BUMP;
 use rekindle_datadir::{Fence, Place, RealDisk};
 use rekindle_protocol::restore_job::{
     EmptyStart, Member, Outcome, REQUEST_VARIABLE, Request, Restored, Task,
@@ -144,7 +145,7 @@ fn restores_three_volumes_and_rolls_them_back() {
     let planned = jobs.run(Task::Plan, 0);
     let Outcome::Planned { backup, cluster, warnings } = planned else { panic!("{planned:?}") };
     assert!(!warnings.concat().contains("rolled back"), "{warnings:?}");
-    assert_eq!((backup.revision, backup.bump_revision), (2, 0));
+    assert_eq!((backup.revision, backup.bump_revision.cast_signed()), (2, BUMP));
     assert_eq!((cluster.has_quorum, cluster.latest_revision), (Some(true), Some(3)));
     jobs.request.backup = Some(backup);
     jobs.fails(Task::Stage(0), "still uses this volume");
@@ -188,7 +189,7 @@ fn restores_three_volumes_and_rolls_them_back() {
     assert_eq!(fs::metadata(&id_file).unwrap().permissions().mode() & 0o777, 0o640);
     jobs.fails(verify(Restored { hash: !expected.hash, ..expected }), "HashKV mismatch");
     jobs.cluster.etcdctl(["put", "key", "new"]);
-    jobs.cluster.etcdctl(["compact", "3", "--physical"]);
+    jobs.cluster.etcdctl(["compact", &(BUMP + 3).to_string(), "--physical"]);
     assert_eq!(jobs.run(verify(expected), 0), Outcome::Done);
 
     jobs.kill();
@@ -254,6 +255,7 @@ fn a_restored_cluster_is_as_safe_as_before(version: Version) {
     let mut jobs = Jobs::of(Cluster::start(version, Members(3)));
     let (original, members) = jobs.ids();
     let mut clusters = BTreeSet::from([original]);
+    jobs.request.bump_revision = Some(0);
     // Both restores reach revision 3 again, with the same member IDs and other data.
     for id in ["first", "second"] {
         let restored = jobs.restore(id);

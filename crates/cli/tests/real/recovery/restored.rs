@@ -2,6 +2,7 @@
 
 use crate::harness::{done, rekindle, told};
 use crate::recovery::scene::Scene;
+use crate::restore::command::KEEP_REVISION;
 use serde_json::Value;
 
 /// The revision and the number of keys of a source.
@@ -29,7 +30,12 @@ fn follows_two_recoveries_and_recommends_the_last_after_etcd_is_emptied() {
     let scene = Scene::new(1);
     let archive = scene.path("archive");
     let recover = |revision: i64| {
-        done(scene.recover(&[&format!("{archive}@{revision}"), "--allow-healthy-cluster"]));
+        // Without a bump, the clusters have different data at the same revisions.
+        done(scene.recover(&[
+            &format!("{archive}@{revision}"),
+            "--allow-healthy-cluster",
+            KEEP_REVISION,
+        ]));
     };
     scene.fill(0, 20);
     scene.save();

@@ -5,6 +5,7 @@ use crate::recovery::all_members::recover;
 use crate::recovery::harness::pasted;
 use crate::recovery::scene::Scene;
 use crate::recovery::wrong_commands::served_by;
+use crate::restore::command::KEEP_REVISION;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Hosts, Members};
 use serde_json::Value;
@@ -61,7 +62,7 @@ fn choices(scene: &Scene) -> Vec<String> {
 
 #[test]
 fn the_first_printed_command_keeps_the_recovered_side() {
-    for flags in [&[][..], &["--bump-revision=1000000000", "--mark-compacted"]] {
+    for flags in [&[][..], &[KEEP_REVISION]] {
         let scene = split(flags);
         failed(4, replace(&scene, 2, 0));
         let report = done(pasted(&choices(&scene)[0], scene.path("").as_ref()));

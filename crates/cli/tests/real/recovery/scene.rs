@@ -148,6 +148,11 @@ impl Scene {
         self.recover(more).output().unwrap()
     }
 
+    /// The cluster's current revision.
+    pub fn revision(&self) -> i64 {
+        self.hosts.etcdctl_json(&["get", "/"])["header"]["revision"].as_i64().unwrap()
+    }
+
     #[track_caller]
     pub fn has(&self, keys: usize) {
         self.hosts.wait_until_they_serve();

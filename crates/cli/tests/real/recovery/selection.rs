@@ -2,6 +2,7 @@
 
 use crate::agent::harness::{Guarding, Place};
 use crate::harness::{done, endpoints, exits, failed, rekindle};
+use crate::restore::command::BUMP;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use rekindle_protocol::restore_job::{Backup, Outcome, REQUEST_VARIABLE};
@@ -110,7 +111,7 @@ fn scheduled_snapshots_of_an_emptied_cluster_are_not_selected_until_it_is_restor
     let restored = later(200);
     scene.save(&restored, &[]);
     let planned = scene.plan("bucket", "latest", None).unwrap();
-    assert_eq!((planned.source, planned.revision), (restored, 6));
+    assert_eq!((planned.source, planned.revision), (restored, BUMP + 6));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::harness::{done, failed, rekindle};
 use crate::restore::booted::{self, ask, ask_json};
-use crate::restore::command::{identity, only, restore, restore_alone};
+use crate::restore::command::{BUMP, identity, only, restore, restore_alone};
 use crate::restore::sources::{Source, revision_of};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
@@ -58,7 +58,7 @@ fn a_base_of_every_version_is_exported_for_etcdutl() {
         args.extend(identity(&sites, site));
         args.push(format!("--data-dir={}", site.data_dir().display()));
         etcdutl(version, args);
-        booted::check(version, sites, source, &[]);
+        booted::check_at(source.revision, version, sites, source, &[]);
     }
 }
 
@@ -278,7 +278,7 @@ fn kubernetes_base_gets_revision_bump() {
     let archive = source.write_archive(sites.dir());
     let plan = done(restore_alone(&archive, &sites, &[]));
     assert!(plan.contains("bumped by 1,000,000,000"), "{plan}");
-    booted::check_databases(Version::LATEST, &sites, source.revision + 1_000_000_000);
+    booted::check_databases(Version::LATEST, &sites, source.revision + BUMP);
 }
 
 #[test]

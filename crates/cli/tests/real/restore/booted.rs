@@ -1,6 +1,6 @@
 //! Checks that run against a restored cluster.
 
-use crate::restore::command::database;
+use crate::restore::command::{BUMP, database};
 use crate::restore::sources::{DELETED, KEYS, LEASED, READER, Source, revision_of};
 use rekindle_client::{
     Client, Config, Credentials, Error, Event, EventType, Keys, WatchMessage, WatchRequest,
@@ -50,25 +50,43 @@ pub fn hashes(cluster: &Cluster, revision: i64) -> Vec<KvHash> {
     cluster.members().iter().map(hash).collect()
 }
 
-/// Starts a cluster that was restored from [`Source::of`], and runs all checks on it. `plans` holds
-/// the output of each restore.
+/// All keys at `revision`, with their values, revisions and leases.
+pub fn keys(cluster: &Cluster, revision: i64) -> Value {
+    let keys =
+        ask_json(cluster, &["get", "", "--from-key", &format!("--rev={revision}")])["kvs"].take();
+    assert!(keys.is_array(), "no keys at revision {revision}");
+    keys
+}
+
+/// Starts a cluster that was restored from [`Source::of`] with the default bump, and runs all checks
+/// on it. `plans` holds the output of each restore.
 pub fn check(version: Version, sites: Sites, source: &Source, plans: &[String]) {
-    check_databases(version, &sites, source.revision);
+    check_at(source.revision + BUMP, version, sites, source, plans);
+}
+
+/// Like [`check`], for a cluster that starts at `revision`.
+pub fn check_at(revision: i64, version: Version, sites: Sites, source: &Source, plans: &[String]) {
+    check_databases(version, &sites, revision);
     let cluster = Cluster::with(version).on(sites).auth_is_on().start();
     check_members(&cluster, plans);
     let members = cluster.members().len();
-    assert_eq!(hashes(&cluster, source.revision), vec![source.hash; members], "{version}");
-    let put = ask_json(&cluster, &["put", "written", "after the restore"]);
-    let beyond = revision_of(&put) - source.revision;
+    assert_eq!(keys(&cluster, revision), source.keys, "{version}");
+    if revision == source.revision {
+        assert_eq!(hashes(&cluster, revision), vec![source.hash; members], "{version}");
+    }
+    let written = revision_of(&ask_json(&cluster, &["put", "written", "after the restore"]));
+    let beyond = written - revision;
     // The lease may already have expired, which adds a revision.
-    assert!((1..=2).contains(&beyond), "{version}: {beyond} revisions after the source's");
-    check_keys(&cluster, source);
+    assert!((1..=2).contains(&beyond), "{version}: {beyond} revisions after the restored one");
+    check_keys(&cluster, revision);
+    let found = hashes(&cluster, written);
+    assert_eq!(found, vec![found[0]; members], "{version}");
     check_users(&cluster);
-    check_lease_expires(&cluster, source);
+    check_lease_expires(&cluster, revision);
     // After a restart, etcd must read the restored WAL and its own later entries as one log.
     cluster.member(0).kill();
     cluster.member(0).start();
-    check_keys(&cluster, source);
+    check_keys(&cluster, revision);
 }
 
 /// Checks that bbolt's checker accepts every member's database, and that etcdutl reads it.
@@ -107,8 +125,8 @@ pub fn check_members(cluster: &Cluster, plans: &[String]) {
 }
 
 /// Checks that every member has the source's keys and the write made after the restore.
-fn check_keys(cluster: &Cluster, source: &Source) {
-    let revision = format!("--rev={}", source.revision);
+fn check_keys(cluster: &Cluster, restored: i64) {
+    let revision = format!("--rev={restored}");
     for member in cluster.members() {
         let get = |key: &str, more: &[&str]| {
             ask(cluster, member, &[&["get", "--print-value-only", key], more].concat())
@@ -138,8 +156,8 @@ fn check_users(cluster: &Cluster) {
 }
 
 /// Checks that the leased key is deleted when its lease expires.
-fn check_lease_expires(cluster: &Cluster, source: &Source) {
-    let request = WatchRequest::from_revision(source.revision + 1).keys(Keys::one(LEASED));
+fn check_lease_expires(cluster: &Cluster, restored: i64) {
+    let request = WatchRequest::from_revision(restored + 1).keys(Keys::one(LEASED));
     let message = first_message(cluster, request).unwrap();
     let Some(WatchMessage::Changes(changes)) = &message else {
         panic!("the lease has not run out within {EXPIRES_WITHIN:?}: {message:?}");

@@ -3,6 +3,11 @@
 use rekindle_testkit::etcd::{Site, Sites};
 use std::path::{Path, PathBuf};
 
+/// The default revision bump of a first restore.
+pub const BUMP: i64 = 1_000_000_000;
+/// Declines the bump, for a test that compares a HashKV or old revisions with those of the source.
+pub const KEEP_REVISION: &str = "--bump-revision=0";
+
 /// The arguments of `restore SOURCE` for one member, using the flags that etcd starts it with.
 pub fn restore(source: &Path, sites: &Sites, site: &Site) -> Vec<String> {
     let mut args = vec!["restore".to_owned(), source.display().to_string()];

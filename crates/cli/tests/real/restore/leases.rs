@@ -1,8 +1,8 @@
 //! Tests the `--leases` options of a restore.
 
 use crate::harness::done;
-use crate::restore::booted::{ask, ask_json, first_message, hashes};
-use crate::restore::command::restore_alone;
+use crate::restore::booted::{ask, ask_json, first_message, keys};
+use crate::restore::command::{BUMP, restore_alone};
 use crate::restore::sources::revision_of;
 use rekindle_client::{Event, EventType, Keys, WatchMessage, WatchRequest};
 use rekindle_testkit::Version;
@@ -11,14 +11,14 @@ use std::path::Path;
 
 const KEY: &str = "leased";
 
-/// Saves a snapshot with a key whose lease outlives the test. Returns its revision and HashKV.
-fn saved(version: Version, path: &Path) -> (i64, crate::restore::booted::KvHash) {
+/// Saves a snapshot with a key whose lease outlives the test. Returns its revision and its keys.
+fn saved(version: Version, path: &Path) -> (i64, serde_json::Value) {
     let cluster = Cluster::with(version).start();
     let granted = cluster.etcdctl(["lease", "grant", "6000"]);
     let lease = format!("--lease={}", granted.split(' ').nth(1).unwrap());
     let revision = revision_of(&cluster.etcdctl_json(["put", KEY, "alive", &lease]));
     done(["save", path.to_str().unwrap(), "--endpoints", cluster.member(0).client_url()]);
-    (revision, hashes(&cluster, revision)[0])
+    (revision, keys(&cluster, revision))
 }
 
 /// Restores with `--leases=<action>`, and returns the running cluster and the printed plan.
@@ -33,7 +33,8 @@ fn leases_expire_or_are_detached() {
     for version in Version::ALL {
         let place = tempfile::tempdir().unwrap();
         let snapshot = place.path().join("snapshot.db");
-        let (revision, hash) = saved(version, &snapshot);
+        let (saved_at, saved_keys) = saved(version, &snapshot);
+        let revision = saved_at + BUMP;
         let leases = |cluster: &Cluster| {
             let listed = ask_json(cluster, &["lease", "list"]);
             listed["leases"].as_array().map_or(0, Vec::len)
@@ -49,7 +50,7 @@ fn leases_expire_or_are_detached() {
 
         let (cluster, plan) = restored(version, &snapshot, "detach");
         assert!(plan.contains("the keys attached to them will be kept"), "{plan}");
-        assert_eq!(hashes(&cluster, revision), [hash], "{version}");
+        assert_eq!(keys(&cluster, revision), saved_keys, "{version}");
         for _ in 0..2 {
             assert_eq!((leases(&cluster), value(&cluster).as_str()), (0, "alive\n"), "{version}");
             cluster.member(0).kill();

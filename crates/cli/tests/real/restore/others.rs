@@ -2,7 +2,7 @@
 
 use crate::harness::{done, failed, rekindle};
 use crate::restore::booted::{self, KvHash, hashes};
-use crate::restore::command::restore_alone;
+use crate::restore::command::{KEEP_REVISION, restore_alone};
 use crate::restore::sources::{revision_of, transaction};
 use flate2::Compression;
 use flate2::write::{GzEncoder, ZlibEncoder};
@@ -147,7 +147,7 @@ fn restores_etcdbrctl_backup_directly() {
         for to in [None, druid.hashes.keys().nth(2).copied()] {
             let flag = to.map(|to| format!("--to-revision={to}"));
             let sites = Sites::new(Members(1));
-            let flags: Vec<_> = flag.iter().map(String::as_str).collect();
+            let flags: Vec<_> = flag.iter().map(String::as_str).chain([KEEP_REVISION]).collect();
             let output = rekindle(restore_alone(druid.path(), &sites, &flags)).output().unwrap();
             let told = String::from_utf8(output.stderr).unwrap();
             assert!(output.status.success(), "{version}: {told}");

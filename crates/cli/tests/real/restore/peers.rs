@@ -1,7 +1,7 @@
 //! Tests restores while other servers are running at the new cluster's peer URLs.
 
 use crate::harness::{done, failed};
-use crate::restore::command::{restore, restore_alone};
+use crate::restore::command::{BUMP, restore, restore_alone};
 use crate::restore::sources::Source;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Member, Members, Sites};
@@ -143,4 +143,9 @@ fn late_host_is_told_which_cluster_to_restore() {
     assert!(told.contains(&point), "{told}");
     let same = format!("{}{point}", archive.display());
     done(restore(Path::new(&same), sites, third));
+    // The archive has the bumped revisions by now, but the member takes the bump of the others.
+    cluster.member(2).start();
+    let output = cluster.etcdctl_for(cluster.member(2)).args(["get", "key", "-w=json"]).output();
+    let answer: serde_json::Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
+    assert_eq!(answer["kvs"][0]["mod_revision"], BUMP + 3);
 }

@@ -2,7 +2,7 @@
 
 use crate::harness::{done, failed, rekindle};
 use crate::restore::booted::{self, KvHash, ask, hashes};
-use crate::restore::command::{only, restore, restore_alone};
+use crate::restore::command::{BUMP, KEEP_REVISION, only, restore, restore_alone};
 use crate::restore::sources::{revision_of, transaction};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};
@@ -74,8 +74,8 @@ impl Between {
 
 /// Whether the `revision` row of a restore plan shows exactly `revision`.
 fn plans_revision(plan: &str, revision: i64) -> bool {
-    let revision = revision.to_string();
-    plan.lines().any(|line| line.split_whitespace().eq(["revision", revision.as_str()]))
+    let words = ["revision", &format!("{revision},")];
+    plan.lines().any(|line| line.split_whitespace().take(2).eq(words))
 }
 
 fn hash_of(path: &str) -> KvHash {
@@ -109,7 +109,7 @@ fn restores_point_between_two_bases() {
         let (revision, hash) = between.hashes.iter().nth(17).unwrap();
         let to = format!("--to-revision={revision}");
         let sites = Sites::new(Members(1));
-        let plan = done(restore_alone(&between.archive(), &sites, &[&to]));
+        let plan = done(restore_alone(&between.archive(), &sites, &[&to, KEEP_REVISION]));
         assert!(plan.contains("plus the change log"), "{plan}");
         assert!(plan.contains(&format!("up to revision {revision} (about ")), "{plan}");
         booted::check_databases(version, &sites, *revision);
@@ -327,7 +327,7 @@ fn restores_revisions_found_only_in_later_base() {
                 "{plan}"
             );
             assert!(plan.contains("not restored"), "{plan}");
-            booted::check_databases(version, &sites, revision);
+            booted::check_databases(version, &sites, revision + BUMP);
             let restored = Cluster::with(version).on(sites).start();
             let value =
                 |key| ask(&restored, restored.member(0), &["get", key, "--print-value-only"]);

@@ -1,7 +1,7 @@
 //! Prune recognises a real restore in the backups of the restored cluster.
 
 use crate::harness::done;
-use crate::restore::command::restore_alone;
+use crate::restore::command::{KEEP_REVISION, restore_alone};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use serde_json::Value;
@@ -32,7 +32,7 @@ fn prune(archive: &str) -> u64 {
 
 #[test]
 fn backups_of_a_replaced_cluster_age_out() {
-    for flags in [&[][..], &["--bump-revision=1000000000", "--mark-compacted"]] {
+    for flags in [&[][..], &[KEEP_REVISION]] {
         let directory = tempfile::tempdir().unwrap();
         let archive = directory.path().join("archive");
         let location = archive.to_str().unwrap();

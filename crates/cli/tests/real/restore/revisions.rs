@@ -3,14 +3,11 @@
 
 use crate::harness::{done, failed};
 use crate::restore::booted::{self, ask, ask_json, first_message, hashes};
-use crate::restore::command::{identity, only, restore_alone};
+use crate::restore::command::{BUMP, identity, only, restore_alone};
 use crate::restore::sources::{Source, revision_of};
 use rekindle_client::{Error, WatchRequest};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};
-
-/// The default revision bump for a Kubernetes keyspace.
-const DEFAULT_AMOUNT: i64 = 1_000_000_000;
 
 /// Restores Kubernetes keys into a single-member cluster, with the extra flags `more`.
 fn restored(more: &[&str]) -> (Sites, String) {
@@ -85,15 +82,10 @@ fn bumps_kubernetes_revision_by_default() {
         &format!("--members={}", sites.dir().display()),
         &format!("--initial-cluster={}", sites.initial_cluster()),
     ]);
-    assert!(plan.contains("so that Kubernetes clients reload their caches"), "{plan}");
-    booted::check_databases(
-        Version::LATEST,
-        &sites,
-        Source::kubernetes().revision + DEFAULT_AMOUNT,
-    );
+    booted::check_databases(Version::LATEST, &sites, Source::kubernetes().revision + BUMP);
     let cluster = Cluster::with(Version::LATEST).on(sites).start();
     booted::check_members(&cluster, &[plan]);
-    check_raised(&cluster, DEFAULT_AMOUNT);
+    check_raised(&cluster, BUMP);
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //! key.
 
 use crate::harness::{done, failed, rekindle};
-use crate::restore::booted::{self, hashes};
-use crate::restore::command::{only, restore_alone};
+use crate::restore::booted;
+use crate::restore::command::{BUMP, only, restore_alone};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
@@ -123,14 +123,14 @@ fn restores_encrypted_signed_archive_with_identity() {
     sealed.saved(&cluster);
     sealed.check_closed();
     let revision = 21;
-    let hash = hashes(&cluster, revision);
+    let saved = booted::keys(&cluster, revision);
     for owner in ["one", "other"] {
         let sites = Sites::new(Members(1));
         let source = sealed.path("archive");
         done(restore_alone(&source, &sites, &[&sealed.flag("identity", owner)]));
-        booted::check_databases(Version::LATEST, &sites, revision);
+        booted::check_databases(Version::LATEST, &sites, revision + BUMP);
         let restored = Cluster::with(Version::LATEST).on(sites).start();
-        assert_eq!(hashes(&restored, revision), hash, "as etcd answers it");
+        assert_eq!(booted::keys(&restored, revision + BUMP), saved);
     }
 }
 

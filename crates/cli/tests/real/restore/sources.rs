@@ -1,7 +1,7 @@
 //! Snapshots to restore from, saved once per version from real servers by `rekindle save`.
 
 use crate::harness::{done, rekindle};
-use crate::restore::booted::{KvHash, hashes};
+use crate::restore::booted::{KvHash, hashes, keys};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, ROOT_PASSWORD, ROOT_USER};
@@ -32,6 +32,8 @@ pub struct Source {
     archive: Vec<(PathBuf, Vec<u8>)>,
     pub revision: i64,
     pub hash: KvHash,
+    /// As from [`keys`].
+    pub keys: Value,
 }
 
 impl Source {
@@ -96,7 +98,7 @@ impl Source {
         };
         assert_eq!(of_file, hash, "rekindle hashkv and {}", cluster.version());
         let bytes = std::fs::read(&path).unwrap();
-        Some(Self { bytes, archive: bases.files(), revision, hash })
+        Some(Self { bytes, archive: bases.files(), revision, hash, keys: keys(cluster, revision) })
     }
 }
 

@@ -1,8 +1,8 @@
 //! A stopped member's data directory as a source, and a database copied out of one.
 
 use crate::harness::{done, failed};
-use crate::restore::booted::{current_database, hashes};
-use crate::restore::command::{database, restore_alone};
+use crate::restore::booted::{current_database, keys};
+use crate::restore::command::{BUMP, database, restore_alone};
 use crate::restore::listing::listing;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
@@ -21,13 +21,13 @@ fn a_data_directory_is_a_source() {
         let source = Cluster::start(version, Members(1));
         source.etcdctl(["put", "a", "1"]);
         source.etcdctl(["put", "a", "2"]);
-        let wanted = hashes(&source, 3);
+        let wanted = keys(&source, 3);
         source.member(0).stop();
         let before = listing(source.member(0).data_dir());
         let (plan, cluster) = restored(source.member(0).data_dir(), &[]);
         assert!(plan.contains("data directory of a stopped member"), "{plan}");
         assert!(!plan.contains("will be lost"), "{version}: {plan}");
-        assert_eq!(hashes(&cluster, 3), wanted, "{version}");
+        assert_eq!(keys(&cluster, BUMP + 3), wanted, "{version}");
         assert_eq!(listing(source.member(0).data_dir()), before, "{version}");
         cluster.etcdctl(["put", "written", "after the restore"]);
     }
@@ -62,7 +62,7 @@ fn applies_the_wal_and_warns_of_the_rest() {
 fn a_bare_database_is_a_source_with_a_warning() {
     let source = Cluster::start(Version::LATEST, Members(1));
     source.etcdctl(["put", "a", "1"]);
-    let wanted = hashes(&source, 2);
+    let wanted = keys(&source, 2);
     source.member(0).stop();
     let copies = tempfile::tempdir().unwrap();
     let copy = copies.path().join("db");
@@ -72,7 +72,7 @@ fn a_bare_database_is_a_source_with_a_warning() {
     let (plan, cluster) = restored(&copy, &["--skip-hash-check"]);
     let warning = "integrity cannot be verified";
     assert!(plan.contains(warning), "{plan}");
-    assert_eq!(hashes(&cluster, 2), wanted);
+    assert_eq!(keys(&cluster, BUMP + 2), wanted);
     cluster.etcdctl(["put", "written", "after the restore"]);
 }
 

@@ -1,6 +1,7 @@
 //! Archives in object stores.
 
 use crate::harness::{done, failed};
+use crate::restore::command::BUMP;
 use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use crate::stores::standard_s3::{check_encrypted_archive, check_plain_snapshot};
 use rekindle_testkit::Version;
@@ -50,7 +51,7 @@ fn check(bucket: &Bucket) {
     let mut status = with_bucket(bucket);
     let json = done(status.arg("status").arg(dir.join("member/snap/db")).arg("-w=json"));
     let json: Value = serde_json::from_str(&json).unwrap();
-    assert_eq!((json["revision"].as_i64(), json["sound"].as_bool()), (Some(2), Some(true)));
+    assert_eq!((json["revision"].as_i64(), json["sound"].as_bool()), (Some(BUMP + 2), Some(true)));
 
     done(archive(bucket, &["verify", "--level=proven", &url]));
     let copy = bucket.url("copies/one");

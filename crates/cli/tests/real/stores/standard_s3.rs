@@ -2,6 +2,7 @@
 //! SeaweedFS and Ceph.
 
 use crate::harness::{Background, done, failed};
+use crate::restore::command::KEEP_REVISION;
 use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
@@ -61,7 +62,7 @@ pub fn check_encrypted_archive(bucket: &Bucket, signed: bool) {
         let verified = json(&mut reader(&["archive", "verify", &url, "--level=proven"]));
         assert_eq!(verified["verdict"], "OK");
         let mut restore = reader(&["restore", &format!("{url}@5"), "--allow-live-peers"]);
-        done(restore.args(["--data-dir", &path(name), "--spool", &spool]));
+        done(restore.args(["--data-dir", &path(name), "--spool", &spool, KEEP_REVISION]));
         assert_eq!(json(&mut command(&["hashkv", &path(name)]))["hash"], live_hash);
     };
     check_restore("from-log");

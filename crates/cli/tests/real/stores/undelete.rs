@@ -2,6 +2,7 @@
 //! `cargo xtask stores` also runs this test against SeaweedFS and Ceph.
 
 use crate::harness::{Background, done, failed};
+use crate::restore::command::KEEP_REVISION;
 use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use crate::stores::main_job::choose_a_second;
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -84,7 +85,7 @@ impl Setup {
 
     /// Restores into a new directory, and returns its HashKV.
     fn restore(&self, name: &str, words: &[&str]) -> Value {
-        let mut restore = self.reader(&["restore", "--allow-live-peers"]);
+        let mut restore = self.reader(&["restore", "--allow-live-peers", KEEP_REVISION]);
         restore.args(["--data-dir", &self.path(name), "--spool", &self.path("spool")]);
         done(restore.args(words));
         json(&mut self.command(&["hashkv", &self.path(name)]))["hash"].clone()

@@ -2,14 +2,19 @@
 //! exceed it.
 
 use super::target::{RestoreSettings, TargetDirectories};
+use super::{RestoreOptions, is_kubernetes, open_source};
+use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text::group_digits;
 use crate::source::{Source, SourceKind, find_database};
 use rekindle_datadir::FileSource;
-use rekindle_etcd::restore::{BumpRequest, DEFAULT_BUMP, Plan};
+use rekindle_etcd::restore::{BumpRequest, DEFAULT_BUMP, Plan, bump_above};
 use rekindle_etcd::{Backend, Facts, Revision};
 use std::fs::DirEntry;
 use std::path::Path;
+
+/// Maximum number of earlier bumps that are compared with a running cluster. Each restore adds one.
+const MAX_STEPS: usize = 1000;
 
 /// The highest revision in the source, in its archive, and in the data directories being replaced.
 /// An explicit `--highest-revision` takes precedence.
@@ -35,6 +40,28 @@ pub(super) fn known_revision(
         }
     };
     Ok(archived.max(replaced.unwrap_or_default()).max(facts.revision()))
+}
+
+/// The bump that a host with version 0.4 or earlier gives the source by default: 0 unless it is
+/// Kubernetes data. A host that must restore the same data as such a host requests this amount.
+///
+/// # Errors
+/// The source is unusable, or the options conflict.
+pub fn bump_of_older_releases(context: &Context, options: &RestoreOptions) -> Result<u64, Failure> {
+    let source = open_source(context, options)?;
+    let backend = source.backend()?;
+    if !is_kubernetes(&source, &backend)? {
+        return Ok(0);
+    }
+    let facts = backend.facts()?;
+    let settings = RestoreSettings::new(context, options, None)?;
+    Ok(bump_above(facts.revision(), known_revision(&source, &facts, &settings)?))
+}
+
+/// For each automatic bump that data at `revision` can have got, a highest revision that gives that bump.
+pub(super) fn steps_up_to(revision: Revision, highest: Revision) -> impl Iterator<Item = Revision> {
+    let steps = std::iter::successors(Some(revision), |step| step.later(DEFAULT_BUMP));
+    steps.take_while(move |step| *step <= highest).take(MAX_STEPS)
 }
 
 /// The highest revision that clients may have seen from `data_dir`, including its directories that
@@ -82,7 +109,7 @@ pub(super) fn ensure_consistent_bump(
         TargetDirectories::All(_) => true,
     };
     let is_explicit =
-        settings.bump != BumpRequest::IfKubernetes || settings.highest_revision.is_some();
+        settings.bump != BumpRequest::Automatic || settings.highest_revision.is_some();
     match plan.bump {
         Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_explicit => {
             let message = format!(
@@ -92,12 +119,16 @@ pub(super) fn ensure_consistent_bump(
                 group_digits(DEFAULT_BUMP),
                 plan.revision
             );
-            Err(Failure::refused(message).remedy(format!(
-                "if you already restored other members from this backup, use the same \
-                 --bump-revision here. Their restore plans show the number (type it without \
-                 commas).\nOtherwise restore every host with --bump-revision {} --mark-compacted.",
-                bump.amount
-            )))
+            let amount = bump.amount.to_string();
+            let remedy = format!(
+                "restore every host with --bump-revision {amount} --mark-compacted. This includes \
+                 the hosts that you have just restored.\nIf their etcd already serves clients, leave \
+                 it running. Run this command again when this host can reach their peer URLs"
+            );
+            Err(Failure::refused(message).remedy(remedy).or_again_with(
+                ["--bump-revision", &amount, "--mark-compacted"],
+                "restore with a larger revision bump; use the same flags on every host",
+            ))
         }
         _ => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! Whether a source holds the keyspace of a Kubernetes cluster, whose revision a restore must bump.
+//! Whether a source holds the keyspace of a Kubernetes cluster.
 
 use crate::runtime::error::Failure;
 use crate::source::{Source, SourceKind};

@@ -29,6 +29,7 @@ use crate::runtime::error::Failure;
 use crate::runtime::time::{self, format_time, now};
 use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 pub use copy::Original;
+pub use highest_revision::bump_of_older_releases;
 pub(crate) use history::CompactedSource;
 pub use history::KeepHistory;
 pub use kubernetes::{RESTART_ADVICE, RESTART_NODES_ADVICE, is_kubernetes};
@@ -49,9 +50,8 @@ use report::PlanFormatter;
 pub(crate) use report::wal_loss_warnings;
 pub use rosters::{distinct_voters, rosters};
 use std::path::Path;
-pub(crate) use target::parse_bump;
 use target::{RestoreSettings, TargetDirectories};
-pub use target::{is_same_path, real_path, resolve_directories};
+pub use target::{is_same_path, parse_bump, real_path, resolve_directories};
 pub use transfer::{BuiltDatabase, build_for_transfer, check_transfer, write_for_transfer};
 
 /// Maximum number of attempts if the restore point is pruned or replaced during the restore.
@@ -135,10 +135,8 @@ fn planned_history<'a>(
     source: &'a Source,
     settings: &RestoreSettings,
 ) -> Result<CompactedSource<'a>, Failure> {
-    let backend = source.backend()?;
-    let facts = backend.facts()?;
-    let (highest, kubernetes) = (facts.revision(), is_kubernetes(source, &backend)?);
-    let own = SourceFacts { facts: &facts, kubernetes, highest };
+    let facts = source.backend()?.facts()?;
+    let own = SourceFacts { facts: &facts, highest: facts.revision() };
     let keep = if settings.bump.amount(&own).is_some() {
         KeepHistory::LiveOnly
     } else {

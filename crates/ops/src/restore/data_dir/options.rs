@@ -125,8 +125,8 @@ pub struct TargetOptions {
 /// The revision of the restored data, and how many old revisions it keeps.
 #[derive(Clone, Debug, Default, Args)]
 pub struct RevisionOptions {
-    /// Increase the revision by this amount; use with --mark-compacted [default: 0; for Kubernetes
-    /// data, the smallest multiple of 1000000000 that is above all revisions in the archive and the
+    /// Increase the revision by this amount; use with --mark-compacted. 0 keeps the revision
+    /// [default: the smallest multiple of 1000000000 that is above all revisions in the archive and the
     /// data directory]
     #[arg(long, value_name = "AMOUNT")]
     pub bump_revision: Option<u64>,
@@ -146,6 +146,14 @@ pub struct RevisionOptions {
     /// the change log; 0 keeps all key versions. `rekindle recover` passes the same value to every host.
     #[arg(long, hide = true, value_name = "REVISION")]
     pub compact_revision: Option<i64>,
+}
+
+impl RevisionOptions {
+    /// Requests a bump of exactly `amount`. 0 keeps the revision.
+    pub fn set_bump(&mut self, amount: u64) {
+        self.bump_revision = Some(amount);
+        self.mark_compacted = amount > 0;
+    }
 }
 
 /// The checks that can refuse a restore.

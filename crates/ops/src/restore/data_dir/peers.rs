@@ -68,6 +68,17 @@ pub(super) fn check(
     Ok(())
 }
 
+/// The IDs of the clusters whose members respond at the new cluster's peer URLs.
+pub(super) fn running_clusters(settings: &RestoreSettings) -> Result<Vec<ClusterId>, Failure> {
+    let urls = settings.initial_cluster.iter().flat_map(|(_, urls)| urls);
+    let probes = probe_peer_urls(urls.map(|url| url.as_str().to_owned()), settings);
+    let cluster = |found| match found {
+        AtPeerUrl::Cluster { id, .. } => Some(ClusterId(id)),
+        AtPeerUrl::Unreachable | AtPeerUrl::Unknown(_) => None,
+    };
+    Ok(CallRunner::new(Arc::default())?.wait(probes)?.into_iter().filter_map(cluster).collect())
+}
+
 /// Probes all URLs concurrently, because each host that is down takes the full dial timeout.
 async fn probe_peer_urls(
     urls: impl Iterator<Item = String>,

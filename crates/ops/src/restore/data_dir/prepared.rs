@@ -6,7 +6,7 @@ use super::kubernetes::is_kubernetes;
 use super::options::RestoreOptions;
 use super::quota::Quota;
 use super::target::{RestoreSettings, TargetDirectories, resolve_directories};
-use super::{highest_revision, separate_hosts};
+use super::{highest_revision, peers, separate_hosts};
 use crate::access::spool::free_space;
 use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind};
@@ -17,7 +17,9 @@ use rekindle_datadir::{
     Disk, Job, Place, Progress, RealDisk, Restored, SnapshotDigest, Target, check_target, restore,
 };
 use rekindle_etcd::digest::Sha256Digest;
-use rekindle_etcd::restore::{Plan, Request, Source as Content, SourceFacts, default_token, plan};
+use rekindle_etcd::restore::{
+    BumpRequest, Plan, Request, Source as Content, SourceFacts, default_token, plan,
+};
 use rekindle_etcd::{Backend, Facts, wal};
 use rekindle_os::advice;
 use rekindle_os::gentle::DiskUse;
@@ -71,7 +73,7 @@ impl<'a> PreparedRestore<'a> {
         let facts = backend.facts().map_err(at)?;
         let quota = Quota::for_source(settings.quota, source, &facts);
         let is_kubernetes = is_kubernetes(source, &backend)?;
-        let (plan, token) = build_plan(source, &backend, &facts, settings, is_kubernetes)?;
+        let (plan, token) = build_plan(source, &backend, &facts, settings)?;
         let compact_revision = match plan.bump {
             Some(bump) => Some(bump.to),
             None => settings.keep_history.compact_revision(source, &facts)?,
@@ -275,34 +277,65 @@ fn build_plan(
     backend: &Backend<&Source>,
     facts: &Facts,
     settings: &RestoreSettings,
-    kubernetes: bool,
 ) -> Result<(Plan, String), Failure> {
-    let own = SourceFacts { facts, kubernetes, highest: facts.revision() };
+    let own = SourceFacts { facts, highest: facts.revision() };
     // The highest known revision matters only if the revision is bumped.
     let highest = match settings.bump.amount(&own) {
         Some(_) => highest_revision::known_revision(source, facts, settings)?,
         None => own.highest,
     };
-    let source_facts = SourceFacts { highest, ..own };
-    let token = settings.token.as_ref().map(|token| match &source.kind {
-        // A relative time or `latest` can select a different revision on another host. Add the
-        // revision so that such members cannot join one cluster.
-        SourceKind::Base(base) => format!("{token}@{}", base.revision()),
-        _ => token.clone(),
+    let plan_above =
+        |highest| plan_cluster(source, backend, &SourceFacts { highest, ..own }, settings);
+    let planned = plan_above(highest)?;
+    let Err(refusal) = highest_revision::ensure_consistent_bump(&planned.0, highest, settings)
+    else {
+        return Ok(planned);
+    };
+    // The members that were restored first may have raised the highest revision with their backups.
+    // If they are running, their cluster ID shows which bump they have.
+    let running = peers::running_clusters(settings)?;
+    for earlier in highest_revision::steps_up_to(facts.revision(), highest) {
+        let candidate = plan_above(earlier)?;
+        if running.contains(&candidate.0.cluster.id) {
+            return Ok(candidate);
+        }
+    }
+    Err(refusal)
+}
+
+/// The plan, and the token from which its cluster ID is derived.
+fn plan_cluster(
+    source: &Source,
+    backend: &Backend<&Source>,
+    source_facts: &SourceFacts<'_>,
+    settings: &RestoreSettings,
+) -> Result<(Plan, String), Failure> {
+    let facts = source_facts.facts;
+    let bump = settings.bump.amount(source_facts);
+    let token = settings.token.clone().map(|mut token| {
+        // Another host can compute a different bump, or decline it. An amount that the user gives
+        // leaves the token as it is, as with etcdutl.
+        if let Some(amount) = bump.filter(|_| settings.bump == BumpRequest::Automatic) {
+            token = format!("{token}+{amount}");
+        }
+        match &source.kind {
+            // A relative time or `latest` can select a different revision on another host. Add the
+            // revision so that such members cannot join one cluster.
+            SourceKind::Base(base) => format!("{token}@{}", base.revision()),
+            _ => token,
+        }
     });
     let token = token.unwrap_or_else(|| {
-        let (revision, bump) = (facts.revision(), settings.bump.amount(&source_facts));
         let identity = source_identity(source, backend);
         let members = separate_hosts::members_for_token(&settings.initial_cluster, &facts.members);
-        default_token(&identity, revision, bump, settings.leases, &members)
+        default_token(&identity, facts.revision(), bump, settings.leases, &members)
     });
     let cluster = settings
         .initial_cluster
         .with_tokens(&token, settings.member_token.as_deref())
         .map_err(|fault| Failure::usage(format!("invalid --initial-cluster: {fault}")))?;
     let request = Request { cluster, bump: settings.bump, leases: settings.leases };
-    let plan = plan(&source_facts, &request).map_err(|error| Failure::usage(error.to_string()))?;
-    highest_revision::ensure_consistent_bump(&plan, highest, settings)?;
+    let plan = plan(source_facts, &request).map_err(|error| Failure::usage(error.to_string()))?;
     Ok((Plan { root_password_hash: settings.root_password_hash.clone(), ..plan }, token))
 }
 

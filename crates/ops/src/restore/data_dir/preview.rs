@@ -61,7 +61,7 @@ pub fn preview(context: &Context, options: &RestoreOptions) -> Result<Preview, F
     let archive_revision = point.map(|point| point.archive.highest_revision()).transpose()?;
     let known = archive_revision.max(settings.highest_revision).unwrap_or_default();
     let highest = known.max(facts.revision());
-    let bump = settings.bump.amount(&SourceFacts { facts: &facts, kubernetes, highest });
+    let bump = settings.bump.amount(&SourceFacts { facts: &facts, highest });
     let bump = bump.unwrap_or_default();
     Bump::new(facts.revision(), bump).map_err(|error| Failure::usage(error.to_string()))?;
     let mut has_leases = source.later_leases().is_some_and(|leases| !leases.is_empty());

@@ -149,8 +149,8 @@ impl PlanFormatter<'_> {
                 group_digits(bump.amount),
                 bump.to,
                 match self.settings.bump {
-                    BumpRequest::IfKubernetes =>
-                        ",\nso that Kubernetes clients reload their caches.\nTo keep the original \
+                    BumpRequest::Automatic =>
+                        ",\nso that clients that watch keys reload their data.\nTo keep the original \
                          revision instead, add --bump-revision 0",
                     _ => "",
                 }

@@ -341,13 +341,10 @@ fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
 }
 
 /// Validates `--bump-revision` and `--mark-compacted`. As in etcdutl, both or neither must be
-/// given; `--bump-revision 0` alone disables the automatic bump for Kubernetes.
-pub(crate) fn parse_bump(
-    amount: Option<u64>,
-    mark_compacted: bool,
-) -> Result<BumpRequest, Failure> {
+/// given; `--bump-revision 0` alone declines the automatic bump.
+pub fn parse_bump(amount: Option<u64>, mark_compacted: bool) -> Result<BumpRequest, Failure> {
     match (amount, mark_compacted) {
-        (None, false) => Ok(BumpRequest::IfKubernetes),
+        (None, false) => Ok(BumpRequest::Automatic),
         (Some(0), false) => Ok(BumpRequest::Never),
         (Some(amount), true) if amount > 0 => Ok(BumpRequest::By(amount)),
         (Some(_), false) => Err(Failure::usage("--bump-revision requires --mark-compacted")),
@@ -456,7 +453,7 @@ mod tests {
         let name = "default".to_owned();
         let data_dir = PathBuf::from("default.etcd");
         assert_eq!(options.directories, TargetDirectories::One { name, data_dir, wal_dir: None });
-        assert_eq!((options.token, options.bump), (None, BumpRequest::IfKubernetes));
+        assert_eq!((options.token, options.bump), (None, BumpRequest::Automatic));
     }
 
     #[test]

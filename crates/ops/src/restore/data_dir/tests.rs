@@ -34,6 +34,8 @@ impl Host {
             source: Some(self.path("backup.db")),
             spool: SpoolOptions::at(self.path("spool")),
             target: TargetOptions { data_dir: Some(self.path("data")), ..TargetOptions::default() },
+            // The tests identify data by its HashKV.
+            revisions: RevisionOptions { bump_revision: Some(0), ..RevisionOptions::default() },
             checks: SafetyCheckOptions {
                 // Skips the probe of the default peer URL.
                 allow_live_peers: true,

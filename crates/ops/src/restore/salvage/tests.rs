@@ -69,8 +69,7 @@ fn text_names_the_loss_and_the_next_command() {
     }
     assert!(text.starts_with("Salvaged 40 keys, but some data may be missing"), "{text}");
     assert_eq!(text.matches("verified").count(), 1);
-    let command =
-        "rekindle restore 'out file.db' --bump-revision 1000000000 --mark-compacted --local-etcd\n";
+    let command = "rekindle restore 'out file.db' --local-etcd\n";
     assert!(text.ends_with(command), "{text}");
     let refused = Summary { output: None, ..summary(lossy_report()) };
     assert!(!refused.text().contains("rekindle restore"));

@@ -17,8 +17,6 @@ use std::collections::BTreeMap;
 
 /// Number of lines after which a list is cut.
 const LIST_LINES_MAX: usize = 10;
-/// The advised revision bump. It exceeds any plausible number of lost revisions.
-const BUMP: u64 = 1_000_000_000;
 
 impl Report for Summary {
     fn json(&self) -> impl Serialize {
@@ -296,13 +294,9 @@ impl Summary {
     }
 
     /// Completes a `restore` command, and says where to run it.
-    fn restore_advice(&self, mut command: ShellCommand) -> String {
-        let mut text = String::new();
-        if self.report.has_loss() {
-            text += "Bump the revision, so that clients reload data that they have cached.\n";
-            command = command.flag("--bump-revision", BUMP).arg("--mark-compacted");
-        }
-        text += &format!("Restore on the member's host:\n  {}\n", command.arg("--local-etcd"));
+    fn restore_advice(&self, command: ShellCommand) -> String {
+        let mut text =
+            format!("Restore on the member's host:\n  {}\n", command.arg("--local-etcd"));
         // `doctor` advises a recovery only for a directory on which etcd cannot start.
         let is_corrupt = self.report.corruption != Corruption::default();
         if self.is_data_dir && (is_corrupt || !self.end_doubts.is_empty()) {

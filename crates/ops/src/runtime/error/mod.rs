@@ -313,13 +313,6 @@ impl From<rekindle_datadir::Error> for Failure {
             rekindle_datadir::Error::Rebuild(RebuildError::Write(
                 rekindle_bolt::BulkError::Write(error),
             )) => Self::of_io(error.kind(), message),
-            rekindle_datadir::Error::Rebuild(RebuildError::KubernetesAfterAll) => {
-                Self::refused(message).remedy(advice::alternative(
-                    "add --bump-revision 1000000000 --mark-compacted, or add --bump-revision 0 to \
-                     keep the revision unchanged",
-                )).or_again_with(["--bump-revision", "1000000000", "--mark-compacted"], "raise the revision, so that Kubernetes reloads its caches")
-                .or_again_with(["--bump-revision", "0"], "keep the revision unchanged")
-            }
             rekindle_datadir::Error::InUse { .. } => Self::refused(message).of_kind(FailureKind::DataDirInUse).remedy(
                 advice!("stop etcd first: move its static pod manifest out of the manifests directory, or run ", ShellCommand::new("systemctl").args(["stop", "etcd"]).purpose("stop etcd, if it is a systemd service")),
             ),

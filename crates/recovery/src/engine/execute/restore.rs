@@ -106,8 +106,9 @@ impl Executor<'_> {
     /// Whether the staged data, whose source has the revision `own`, has the bump that it would get now.
     fn is_bump_enough(&self, own: i64, highest: i64) -> bool {
         let bump = self.staged.as_ref().map_or(0, |staged| staged.revision.abs_diff(own));
-        let [own, highest] = [own, highest].map(|it| Revision::new(it).unwrap_or_default());
-        bump == 0 || self.goal.options.bump_revision.is_some() || bump >= bump_above(own, highest)
+        bump == 0
+            || self.goal.options.bump_revision.is_some()
+            || bump >= automatic_bump(own, highest)
     }
 
     /// Gives every host the restored data. The old cluster has reached at least the revision `highest`.
@@ -132,8 +133,16 @@ impl Executor<'_> {
         // All hosts get the same value, so that they bump the revision by the same amount.
         let on_disks =
             self.survey.reports().filter_map(|it| it.data.as_ref()).map(|data| data.revision);
-        restore.revisions.highest_revision =
-            on_disks.chain([source.highest_revision, highest]).max();
+        let highest = on_disks.fold(source.highest_revision.max(highest), i64::max);
+        restore.revisions.highest_revision = Some(highest);
+        if options.bump_revision.is_none() {
+            if self.goal.is_from_older_release && source.is_kubernetes == Some(false) {
+                // A resumed recovery keeps the plan that the user has confirmed.
+                restore.revisions.set_bump(0);
+            } else if !is_built {
+                restore.revisions.set_bump(automatic_bump(source.revision, highest));
+            }
+        }
         let id = self.goal.id.clone();
         let replies = if is_built {
             restore.source = file.or(restore.source);
@@ -233,6 +242,12 @@ impl Executor<'_> {
         }
         Ok(())
     }
+}
+
+/// The default bump of data at the revision `own`, if the old cluster has reached `highest`.
+fn automatic_bump(own: i64, highest: i64) -> u64 {
+    let [own, highest] = [own, highest].map(|number| Revision::new(number).unwrap_or_default());
+    bump_above(own, highest)
 }
 
 fn parse_replies<T: DeserializeOwned>(replies: &[Vec<u8>]) -> Result<Vec<T>, Failure> {

@@ -336,8 +336,9 @@ impl Planner<'_> {
                     + self.backup_loss(draft, backup)
             }
         };
-        if goal.options.bump_revision.is_none() {
-            text += self.bump_text(source);
+        if goal.options.bump_revision.is_none() && !goal.is_from_older_release {
+            text += "  the revision will be bumped (increased), so that clients that watch keys reload \
+                 their data\n";
         }
         let sets = self.voter_sets(source);
         let omitted: BTreeSet<_> =
@@ -398,31 +399,6 @@ impl Planner<'_> {
             text += self.changed_lines(&self.restored_settings(), at, "    ");
         }
         text
-    }
-
-    /// What happens to the revision if the user has not chosen a bump.
-    fn bump_text(&self, source: &Source) -> String {
-        let known = match source {
-            Source::Backup(backup) => backup.is_kubernetes,
-            Source::Host(_) => self.survey.backup().and_then(|backup| backup.is_kubernetes),
-        };
-        let is_control_plane = self.survey.reports().any(|it| it.restarts_control_plane);
-        let rule = match known.or(is_control_plane.then_some(true)) {
-            Some(true) => {
-                return "  the revision will be bumped (increased), so that Kubernetes reloads its caches\n"
-                    .to_owned();
-            }
-            Some(false) => "the revision will not be bumped (increased), so",
-            None => {
-                "if this etcd belongs to Kubernetes, the revision will be bumped (increased) \
-                 automatically.\n  If this etcd does not belong to Kubernetes,"
-            }
-        };
-        format!(
-            "  {rule} clients that watch keys (such as APISIX or Patroni) can miss changes. Do one of these:\n    \
-             - Restart those clients after the recovery\n    \
-             - Add --bump-revision 1000000000 --mark-compacted to this command\n"
-        )
     }
 
     /// What a restore of the backup loses, apart from what the comparisons show.

@@ -205,7 +205,14 @@ impl Backup {
     /// A backup that is the file at `path`. The file stays readable after it is removed.
     pub(super) fn from_file(name: String, path: &Path) -> Result<Self, Failure> {
         let file = File::open(path).map_err(|error| Failure::io("opening", path, &error))?;
-        Ok(Self::new(name, 0).with_file(file))
+        let inspect = || {
+            let source = Source::open(path, None)?;
+            let backend = source.backend()?;
+            Ok::<_, Failure>((backend.facts()?.revision().get(), is_kubernetes(&source, &backend)?))
+        };
+        // The restore verifies the file, and reports why it cannot be read.
+        let (revision, is_kubernetes) = inspect().ok().unzip();
+        Ok(Self { is_kubernetes, ..Self::new(name, revision.unwrap_or_default()) }.with_file(file))
     }
 
     fn with_file(self, file: File) -> Self {

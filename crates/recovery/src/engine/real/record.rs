@@ -31,6 +31,9 @@ struct Record {
     source_label: Option<BackupLabel>,
     /// Whether the cluster served requests before the recovery.
     was_serving: bool,
+    /// Whether all data gets a revision bump by default. Version 0.4 and earlier do not write it.
+    #[serde(default)]
+    bumps_all_data: bool,
 }
 
 /// Completes a command that has only the ID of a recovery. A command that describes the hosts
@@ -42,6 +45,11 @@ pub(crate) fn recall(
     let Some(record) = given.interrupted.id.as_deref().and_then(|id| read(context, id)) else {
         return Ok(None);
     };
+    let recorded = Goal {
+        was_serving: record.was_serving,
+        is_from_older_release: !record.bumps_all_data,
+        ..Goal::default()
+    };
     let config = absolute_config(context);
     let is_default = config.as_ref().is_none_or(|(path, _)| path == Path::new(DEFAULT_CONFIG_PATH));
     let source = given_source(given);
@@ -50,9 +58,7 @@ pub(crate) fn recall(
         || !(is_default || config == record.config)
         || !(source.is_empty() || source == record.given_source)
     {
-        let goal =
-            Goal { options: given.clone(), was_serving: record.was_serving, ..Goal::default() };
-        return Ok(Some((context.clone(), goal)));
+        return Ok(Some((context.clone(), Goal { options: given.clone(), ..recorded })));
     }
     let words = [given.access_flags(), given.host_flags(), given.policy_flags()].concat();
     let command = Command::new("recover").no_binary_name(true).args_override_self(true);
@@ -83,10 +89,7 @@ pub(crate) fn recall(
         Some((path, cluster)) => context.with_config(path, Some(cluster))?,
         None => context.without_config(),
     };
-    Ok(Some((
-        context,
-        Goal { options, is_recalled: true, was_serving: record.was_serving, ..Goal::default() },
-    )))
+    Ok(Some((context, Goal { options, is_recalled: true, ..recorded })))
 }
 
 /// Stores the record of `goal`, which the user gave as `given`. A failure is only a warning, because the
@@ -104,6 +107,7 @@ pub(super) fn store(context: &Context, goal: &Goal, given: &RecoverOptions) -> b
         args,
         source_label: options.interrupted.source_label.clone(),
         was_serving: goal.was_serving,
+        bumps_all_data: !goal.is_from_older_release,
         given_source: earlier.map_or_else(|| given_source(given), |it| it.given_source),
     };
     let warn = |error: &std::io::Error| {

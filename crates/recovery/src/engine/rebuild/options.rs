@@ -9,6 +9,7 @@ use rekindle_archive::UsersSource;
 use rekindle_config::{Archive, parse_duration};
 use rekindle_ops::access::archive::open_archive;
 use rekindle_ops::access::arguments::ToArgs;
+use rekindle_ops::restore::data_dir::parse_bump;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::{
@@ -44,12 +45,12 @@ pub struct RebuildOptions {
     /// only if those belong to another cluster
     #[arg(long, help_heading = "Hosts")]
     pub allow_live_peers: bool,
-    /// Restore only the current version of each key. Kubernetes data is always restored this way
+    /// Restore only the current version of each key. A restore that bumps the revision always does this
     #[arg(long)]
     pub compact: bool,
-    /// Increase the revision by this amount; use with --mark-compacted [default: as in the agent's old settings; for
-    /// Kubernetes data, a multiple of 1000000000]
-    #[arg(long, value_name = "AMOUNT", requires = "mark_compacted", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Increase the revision by this amount; use with --mark-compacted. 0 keeps the revision [default: as in
+    /// the agent's old settings, or else a multiple of 1000000000]
+    #[arg(long, value_name = "AMOUNT")]
     pub bump_revision: Option<u64>,
     /// Mark all revisions before the bumped revision as compacted, so that watchers reload their data
     #[arg(long, requires = "bump_revision")]
@@ -186,6 +187,7 @@ impl RebuildOptions {
     }
 
     pub(super) fn validate(&self) -> Result<(), Failure> {
+        parse_bump(self.bump_revision, self.mark_compacted)?;
         let (old, new): (BTreeSet<_>, BTreeSet<_>) = self.hosts.iter().cloned().unzip();
         if old.len() == self.hosts.len() && new.len() == self.hosts.len() {
             return Ok(());

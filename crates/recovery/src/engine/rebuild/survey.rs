@@ -119,6 +119,7 @@ impl SiteSurvey {
             archive,
             given_point,
             point,
+            bumps_all_data: true,
             ..Choices::default()
         };
         let mut survey = Self {

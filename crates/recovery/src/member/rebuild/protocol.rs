@@ -125,6 +125,9 @@ pub(crate) struct Choices {
     /// Set if the only host joins a cluster that is left, so that nothing is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<LostMember>,
+    /// Whether all data gets a revision bump by default. Version 0.4 does not write it.
+    #[serde(default)]
+    pub bumps_all_data: bool,
 }
 
 /// The member whose host `replace --host` replaces.

@@ -5,7 +5,7 @@ use super::oracle::{Case, Form, Restorer};
 use super::workload::{Original, Writer, committing_every, has_etcd_layout, key};
 use crate::harness::done;
 use crate::restore::booted::ask;
-use crate::restore::command::restore_alone;
+use crate::restore::command::{KEEP_REVISION, restore_alone};
 use rekindle_etcd::{KeyValue, schema};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::noise;
@@ -89,7 +89,7 @@ fn only_sources_with_the_same_history_fill() {
     }
 
     let sites = Sites::new(Members(1));
-    done(restore_alone(&snapshot, &sites, &[]));
+    done(restore_alone(&snapshot, &sites, &[KEEP_REVISION]));
     let fork = Cluster::with(VERSION).on(sites).start();
     Writer::new(&fork, 2).put_each(40..70);
     fork.member(0).stop();

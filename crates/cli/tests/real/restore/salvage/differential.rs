@@ -7,7 +7,7 @@ use super::oracle::{Case, Form, Restorer};
 use super::workload::{Original, Random};
 use crate::harness::done;
 use crate::restore::booted::{current_database, hashes};
-use crate::restore::command::{database, only, restore_alone};
+use crate::restore::command::{KEEP_REVISION, database, only, restore_alone};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rekindle_etcd::{Revision, schema};
@@ -176,7 +176,7 @@ fn check_seed(version: Version, seed: u64) {
         check(&output);
 
         let sites = Sites::new(Members(1));
-        let plan = done(restore_alone(case.source(), &sites, &[]));
+        let plan = done(restore_alone(case.source(), &sites, &[KEEP_REVISION]));
         assert!(!plan.contains("will be lost"), "{plan}");
         check(&Database::new(fs::read(database(only(&sites).data_dir())).unwrap()));
         // etcd boots one result of each command.

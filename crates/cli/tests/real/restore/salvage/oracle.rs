@@ -3,7 +3,7 @@
 use super::database::{Database, read_buckets};
 use super::workload::{Directory, Original};
 use crate::harness::{done, rekindle};
-use crate::restore::command::{database, identity, only, restore_alone};
+use crate::restore::command::{KEEP_REVISION, database, identity, only, restore_alone};
 use crate::restore::listing::listing;
 use rekindle_etcd::{KeyValue, schema};
 use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};
@@ -215,7 +215,7 @@ impl<'a> Case<'a> {
         let (sites, output) = (Sites::new(Members(1)), self.output());
         let data_dir = only(&sites).data_dir();
         match restorer {
-            Restorer::Rekindle => done(restore_alone(&output, &sites, &[])),
+            Restorer::Rekindle => done(restore_alone(&output, &sites, &[KEEP_REVISION])),
             Restorer::Etcdutl => {
                 let (output, data_dir) = (output.to_str().unwrap(), data_dir.to_str().unwrap());
                 let args = ["snapshot", "restore", output, "--data-dir", data_dir];
