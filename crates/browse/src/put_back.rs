@@ -206,7 +206,13 @@ impl ObjectRestore<'_> {
             // The object was deleted in the period, and has been created again.
             let is_later = self.revert.is_some_and(|it| it.changed.contains_key(key))
                 && matches!(act, ObjectAction::Update(_));
-            let act = if is_later { ObjectAction::Skip(SkipReason::ChangedLater) } else { act };
+            let act = match live.filter(|_| is_later) {
+                Some(live) if self.was_edited(then, live) => {
+                    ObjectAction::Skip(SkipReason::ChangedLater)
+                }
+                Some(_) => ObjectAction::Unchanged,
+                None => act,
+            };
             ObjectStep {
                 key: key.clone(),
                 merged_managers: merged_managers(then, live),
@@ -224,6 +230,12 @@ impl ObjectRestore<'_> {
             (rank == LAST_RANK, generation.copied().unwrap_or_default(), rank)
         });
         steps
+    }
+
+    /// Whether `live` differs from `stored` in a field that no controller has set.
+    fn was_edited(&self, stored: &Object, live: &Object) -> bool {
+        let reverted = Revert::default().apply([stored, live, live], &self.controllers).object;
+        normalize(reverted) != normalize(comparable(live))
     }
 
     /// Plans the revert of an object's fields. `None` if the object is restored as a whole.

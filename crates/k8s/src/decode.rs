@@ -6,8 +6,7 @@ use serde_json::{Map, Value};
 use crate::conversion::as_served;
 use crate::key::API_SERVER_STATE;
 use crate::protobuf::{Reader, text};
-use crate::resource::BUILT_IN;
-use crate::{Fault, Keys, Object, ObjectKey, Resource, scalar};
+use crate::{Fault, Keys, Object, ObjectKey, scalar};
 
 /// The prefix of values that Kubernetes stores as protobuf.
 pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
@@ -26,6 +25,8 @@ const OPENSHIFT_PREFIXES: [&str; 2] = ["/openshift.io/oauth", "/openshift.io"];
 #[derive(Clone, Debug)]
 pub struct Decoder {
     prefix: String,
+    /// The prefixes of the other clusters in the same etcd.
+    others: Vec<String>,
     keys: Keys,
 }
 
@@ -39,7 +40,23 @@ impl Default for Decoder {
 impl Decoder {
     /// A decoder for a cluster whose API server has this `--etcd-prefix`.
     pub fn new(prefix: &str) -> Self {
-        Self { prefix: prefix.trim_end_matches('/').to_owned(), keys: Keys::default() }
+        let prefix = prefix.trim_end_matches('/').to_owned();
+        Self { prefix, others: Vec::new(), keys: Keys::default() }
+    }
+
+    /// Sets the prefixes of the other clusters in the same etcd. Their keys are no objects of this one.
+    #[must_use]
+    pub fn beside<'a>(mut self, others: impl IntoIterator<Item = &'a String>) -> Self {
+        self.others = others.into_iter().cloned().collect();
+        self
+    }
+
+    /// Whether `key` belongs to another cluster in the same etcd.
+    pub fn is_foreign(&self, key: &[u8]) -> bool {
+        self.others.iter().any(|other| {
+            is_under(key, other)
+                && (other.len() >= self.prefix.len() || !is_under(key, &self.prefix))
+        })
     }
 
     /// Sets the keys for decrypting values that are encrypted at rest.
@@ -61,17 +78,12 @@ impl Decoder {
 
     /// Parses an etcd key. Returns `None` if it is not the key of an object of this cluster.
     pub fn key(&self, key: &[u8]) -> Option<ObjectKey> {
+        if self.is_foreign(key) {
+            return None;
+        }
         ObjectKey::parse(key, &self.prefix).or_else(|| {
             self.openshift_prefix()?;
             OPENSHIFT_PREFIXES.iter().find_map(|prefix| ObjectKey::parse(key, prefix))
-        })
-    }
-
-    /// The prefixes under which `key` would be a built-in object.
-    pub fn possible_prefixes(key: &str) -> impl Iterator<Item = &str> {
-        key.match_indices('/').filter_map(|(at, _)| {
-            let (prefix, path) = key.split_at_checked(at)?;
-            Resource::at(path.strip_prefix('/')?).map(|_| prefix)
         })
     }
 
@@ -80,15 +92,6 @@ impl Decoder {
         let mut parts =
             key.strip_prefix(self.prefix.as_bytes()).unwrap_or_default().split(|it| *it == b'/');
         parts.nth(1).is_some_and(|first| API_SERVER_STATE.iter().any(|it| it.as_bytes() == first))
-    }
-
-    /// The `--etcd-prefix` of the API server that wrote a record, if the record is a built-in object
-    /// that shows it.
-    pub fn find_prefix(key: &[u8], value: &[u8]) -> Option<String> {
-        let object = Self::default().decode(key, value, 0).ok()?;
-        let resource = BUILT_IN.iter().find(|resource| resource.kind == object.kind)?;
-        let path = resource.key_prefix("", object.namespace()) + object.name();
-        Some(std::str::from_utf8(key).ok()?.strip_suffix(&path)?.to_owned())
     }
 
     /// Whether `key` is that of a Secret or ConfigMap that holds a revision of a Helm release.
@@ -154,6 +157,11 @@ impl Decoder {
         object.value.sort_all_objects();
         Ok(object)
     }
+}
+
+/// Whether `key` is below `prefix`, which has no slash at its end.
+pub(crate) fn is_under(key: &[u8], prefix: &str) -> bool {
+    key.strip_prefix(prefix.as_bytes()).is_some_and(|rest| rest.starts_with(b"/"))
 }
 
 /// The bytes of a length-delimited field.

@@ -24,6 +24,7 @@ mod error;
 mod key;
 mod lifecycle;
 mod object;
+mod prefixes;
 mod protobuf;
 mod resource;
 mod scalar;
@@ -39,5 +40,6 @@ pub use lifecycle::{
     allocations, has_finished, is_derived, is_left_to_controller, is_routine, is_transient,
 };
 pub use object::{Object, Owner};
+pub use prefixes::{Prefixes, SYSTEM_NAMESPACE};
 pub use resource::Resource;
 pub use yaml::to_yaml;

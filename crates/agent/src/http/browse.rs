@@ -26,7 +26,7 @@ pub type CommandRunner = Arc<dyn Fn(&[String]) -> io::Result<ChildOutput> + Send
 const KEYS_DEFAULT: usize = 1000;
 pub(super) const KEYS_MAX: usize = 50_000;
 /// Key prefix of Kubernetes objects.
-const KUBERNETES_PREFIX: &str = "/registry";
+pub(super) const KUBERNETES_PREFIX: &str = "/registry";
 
 type BrowseResult = Result<Reply, Reply>;
 
@@ -83,7 +83,8 @@ impl<'a> ArchiveBrowser<'a> {
         let namespace = self.request.field("namespace").map(|name| format!("--namespace={name}"));
         let mut args = vec!["history", &since, "--write-out=json"];
         args.extend(namespace.as_deref());
-        self.run_command(&args, &[&self.source(TO)?, prefix])
+        // The list names the gaps that make it incomplete.
+        Ok(self.run_in_part(&args, &[&self.source(TO)?, prefix])?.0)
     }
 
     pub(super) fn prefixes(&self, prefix: &str) -> Result<String, Reply> {
@@ -101,7 +102,8 @@ impl<'a> ArchiveBrowser<'a> {
     /// and requested them.
     pub(super) fn value(&self, key: &str) -> Result<String, Reply> {
         let shown = if self.may_show_secrets(key)? { "--show-secrets" } else { "-oyaml" };
-        self.run_command(&["get", shown], &[&self.source(AT)?, key])
+        let (value, fault) = self.run_in_part(&["get", shown], &[&self.source(AT)?, key])?;
+        Ok(value + &fault.map(|fault| format!("# {fault}\n")).unwrap_or_default())
     }
 
     pub(super) fn history(&self, key: &str) -> Result<String, Reply> {
@@ -181,6 +183,27 @@ impl<'a> ArchiveBrowser<'a> {
     /// Runs a command and returns its standard output. `operands` come from the request, so they
     /// are placed after `--`.
     fn run_command(&self, args: &[&str], operands: &[&str]) -> Result<String, Reply> {
+        let ended = self.run(args, operands)?;
+        if ended.code == Some(0) { Ok(ended.stdout) } else { Err(failure_reply(&ended)) }
+    }
+
+    /// Like [`Self::run_command`], but also returns an incomplete result, with the message that says so.
+    fn run_in_part(
+        &self,
+        args: &[&str],
+        operands: &[&str],
+    ) -> Result<(String, Option<String>), Reply> {
+        let ended = self.run(args, operands)?;
+        match &ended.failure {
+            _ if ended.code == Some(0) => Ok((ended.stdout, None)),
+            Some(failure) if !ended.stdout.is_empty() && !ended.timed_out => {
+                Ok((ended.stdout, Some(failure.message.clone())))
+            }
+            _ => Err(failure_reply(&ended)),
+        }
+    }
+
+    fn run(&self, args: &[&str], operands: &[&str]) -> Result<ChildOutput, Reply> {
         if args.iter().chain(operands).any(|it| it.contains('\0')) {
             return Err(Reply::error(
                 400,
@@ -194,15 +217,12 @@ impl<'a> ArchiveBrowser<'a> {
         let args = args.iter().chain(&own).chain(operands).map(ToString::to_string);
         let ended = (self.server.settings.run)(&args.collect::<Vec<_>>());
         match ended {
-            Ok(ended) if ended.code == Some(0) && ended.stdout.len() as u64 >= OUTPUT_MAX => {
-                Err(Reply::error(
-                    413,
-                    "the result is too large",
-                    "use a longer prefix to select fewer keys",
-                ))
-            }
-            Ok(ended) if ended.code == Some(0) => Ok(ended.stdout),
-            Ok(ended) => Err(error_reply(&ended).with_candidates(ended.failure.as_ref())),
+            Ok(ended) if ended.stdout.len() as u64 >= OUTPUT_MAX => Err(Reply::error(
+                413,
+                "the result is too large",
+                "use a longer prefix to select fewer keys",
+            )),
+            Ok(ended) => Ok(ended),
             Err(error) => {
                 let message =
                     format!("cannot start a rekindle process to read the archive: {error}");
@@ -219,6 +239,10 @@ impl<'a> ArchiveBrowser<'a> {
 /// Parses a key as the name of a Kubernetes object.
 pub(super) fn parse_object_key(key: &str) -> Option<ObjectKey> {
     ObjectKey::parse(key.as_bytes(), KUBERNETES_PREFIX)
+}
+
+fn failure_reply(ended: &ChildOutput) -> Reply {
+    error_reply(ended).with_candidates(ended.failure.as_ref())
 }
 
 /// Converts a failed command into an error response. The exit codes are defined in

@@ -30,6 +30,8 @@ pub enum SkipReason {
     ApiVersion,
     /// The pod or job was deleted in the period, and the archive may lack its last version.
     MayHaveFinished,
+    /// The key is attached to a lease, in the backup or in the cluster. A written copy would never expire.
+    Lease,
 }
 
 /// Whether an object stands for work that has ended. A custom resource shows that with an end time.

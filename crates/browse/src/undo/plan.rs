@@ -140,10 +140,14 @@ impl Planner<'_, '_> {
         let write = match self.cluster.get(&state.key) {
             None if self.is_reinstalled(state) => return UndoAction::Skip(UndoSkip::NameReused),
             None => UndoAction::Create,
-            Some(live)
-                if !is_same_object(state, live) && !self.cluster.restored.contains(&state.key) =>
-            {
-                return UndoAction::Skip(UndoSkip::NameReused);
+            Some(live) if !is_same_object(state, live) && !self.has_returned(deleted, live) => {
+                // The holder of a lease writes its key again.
+                let is_leased = state.entry.lease != 0;
+                return UndoAction::Skip(if is_leased {
+                    UndoSkip::Lease
+                } else {
+                    UndoSkip::NameReused
+                });
             }
             Some(live) if self.include_terminating && !is_pod && needs_revival(state, live) => {
                 UndoAction::Revive(live.entry.mod_revision)
@@ -154,6 +158,12 @@ impl Planner<'_, '_> {
             Some(_) => return UndoAction::Unchanged,
         };
         self.obstacle(deleted).map_or(write, UndoAction::Skip)
+    }
+
+    /// Whether an undo has written the key that the cluster has. A client may have changed it since.
+    fn has_returned(&self, deleted: &DeletedKey, live: &KeyState) -> bool {
+        self.cluster.restored.contains(&live.key)
+            || deleted.returned_at.is_some_and(|it| it.get() == live.entry.create_revision)
     }
 
     fn note(&self, deleted: &DeletedKey, action: UndoAction) -> Option<UndoNote> {

@@ -45,6 +45,12 @@ impl Versions {
         from < to && self.0.range(from..to).skip_while(is_present).any(|it| is_present(&it))
     }
 
+    /// The last revision from `from` on at which the key was created with the value of `state`.
+    fn return_of(&self, state: &KeyState, from: Revision) -> Option<Revision> {
+        let is_return = |(_, version): &(_, &Version)| matches!(version, Version::Present(it) if it.version == 1 && it.value == state.entry.value);
+        self.0.range(from..).rfind(is_return).map(|(revision, _)| *revision)
+    }
+
     /// The value just before `revision`, unless the key was missing or terminating then.
     fn before(&self, revision: Revision) -> Option<&Entry> {
         // If no earlier version is known, the first one is the nearest.
@@ -67,6 +73,8 @@ pub struct DeletedKey {
     pub began: Revision,
     /// Whether another deleted object may have had this one as its owner.
     pub had_dependents: bool,
+    /// The revision at which the key was last created again with this value, as by an earlier undo.
+    pub returned_at: Option<Revision>,
 }
 
 /// The links among the keys of a [`VersionLog`].
@@ -203,7 +211,9 @@ impl<'a> VersionLog<'a> {
             // An object is never created as terminating.
             let is_uncertain = is_opaque && !is_dependent && state.entry.version > 1;
             let had_dependents = references.may_own(&state, start);
-            let deleted = DeletedKey { state, is_uncertain, began: start, had_dependents };
+            let returned_at = self.keys.get(&state.key).and_then(|it| it.return_of(&state, start));
+            let deleted =
+                DeletedKey { state, is_uncertain, began: start, had_dependents, returned_at };
             found.insert(deleted.state.key.clone(), deleted);
         }
         let mut deleted: Vec<_> = found.into_values().collect();
@@ -269,7 +279,8 @@ impl<'a> VersionLog<'a> {
             let began = versions.last_deletion()?;
             let state = self.state(key, began)?;
             let had_dependents = references.may_own(&state, began);
-            Some(DeletedKey { state, is_uncertain: false, began, had_dependents })
+            let returned_at = versions.return_of(&state, began);
+            Some(DeletedKey { state, is_uncertain: false, began, had_dependents, returned_at })
         };
         self.keys.iter().filter_map(|(key, versions)| restore(key, versions)).collect()
     }

@@ -37,7 +37,7 @@ const ADVANCED_FLAGS: &[&str] = &[
     "bump-revision compact initial-cluster-token leases mark-compacted quota-backend-bytes \
      timeline unless-newer",
     // Unusual hosts and deployments.
-    "declare-dead etcd-prefix reason remote-command ssh start-command stop-command",
+    "declare-dead drop-leases etcd-prefix reason remote-command ssh start-command stop-command",
     // Details of checks.
     "failure-threshold force-hash-scan old-tombstone-rule show-recorded-hashes state \
      success-threshold",

@@ -76,7 +76,7 @@ pub(super) fn choose(
 }
 
 /// Whether one of the comma-separated `endpoints` is an address of this etcd.
-fn has_endpoint(etcd: &LocalEtcd, endpoints: &str) -> bool {
+pub(super) fn has_endpoint(etcd: &LocalEtcd, endpoints: &str) -> bool {
     let own: Vec<_> = etcd.endpoint_urls().into_iter().map(canonical_address).collect();
     endpoints.split(',').any(|endpoint| own.contains(&canonical_address(endpoint)))
 }

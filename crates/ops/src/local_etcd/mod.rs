@@ -46,6 +46,6 @@ pub use select::{
     LOCAL_ETCD_VAR, Selector, discover, is_configured_member, member_unit, moved_manifest,
     read_unit, selected, unit_names,
 };
-pub(crate) use select::{NO_SEARCH, from_manifest, read_named, search_host};
+pub(crate) use select::{NO_SEARCH, api_server_prefix, from_manifest, read_named, search_host};
 pub use settings::{Mismatch, SettingSource};
 pub(crate) use unit::split_words;

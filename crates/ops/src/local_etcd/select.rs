@@ -106,6 +106,15 @@ pub fn discover(context: &Context, selector: Selector<'_>) -> Result<Option<Loca
     }
 }
 
+/// The key prefix of this host's API server, if that uses the etcd which the flags, the configuration or
+/// the environment name.
+pub(crate) fn api_server_prefix(context: &Context, selector: Selector<'_>) -> Option<String> {
+    let etcd = discover(context, selector).ok()??;
+    let named = selector.named_endpoints(context);
+    let is_meant = named.is_none_or(|endpoints| choice::has_endpoint(&etcd, &endpoints));
+    etcd.own_api_server().filter(|_| is_meant).map(ApiServer::prefix)
+}
+
 /// Whether the context's cluster names a member on this host, and a search without the configuration would not
 /// manage another one. `is_chosen` says that no other cluster can be meant, so an unclear search does not matter.
 pub fn is_configured_member(context: &Context, is_chosen: bool) -> bool {

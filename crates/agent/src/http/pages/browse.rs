@@ -6,7 +6,8 @@ use super::parts::{absolute_time, command, table};
 use super::{Page, Part};
 use crate::http::Server;
 use crate::http::browse::{
-    AT, ArchiveBrowser, FROM, PointFields, TO, in_chosen_history, parse_object_key, parse_output,
+    AT, ArchiveBrowser, FROM, KUBERNETES_PREFIX, PointFields, TO, in_chosen_history,
+    parse_object_key, parse_output,
 };
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
@@ -304,7 +305,8 @@ fn put_back_command(
     let name = format!("{}{group}/{}", object.resource, object.name);
     let source = browser.source(AT)?;
     let put_back = ShellCommand::rekindle("put-back").location(source).location(name);
-    let put_back = put_back.optional_flag("-n", object.namespace);
+    let put_back =
+        put_back.optional_flag("-n", object.namespace).flag("--etcd-prefix", KUBERNETES_PREFIX);
     let typed =
         server.suggest(browser.request, |it| Some(it.reading(&browser.archive, put_back)))?;
     Ok(html! { @if let Some(typed) = typed {

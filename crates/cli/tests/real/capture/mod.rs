@@ -19,6 +19,7 @@ mod put_back;
 mod restarts;
 mod reverts;
 mod rollback;
+mod shared_etcd;
 mod undo;
 mod undo_incident;
 mod undo_routine;

@@ -3,7 +3,7 @@
 
 use crate::capture::api_server;
 use crate::capture::harness::{Place, Terminal, put, transaction};
-use crate::harness::{done, rekindle, signal};
+use crate::harness::{done, exits, failed, rekindle, signal};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;
@@ -145,6 +145,70 @@ fn skips_keys_changed_after_planning() {
     assert_eq!(values(), "1\n1\n1\n1\n");
 }
 
+#[test]
+fn a_key_with_a_lease_becomes_permanent_only_on_request() {
+    let leased = |cluster: &Cluster, key: &str, value: &str| {
+        let lease = cluster.etcdctl_json(["lease", "grant", "600"])["ID"].as_i64().unwrap();
+        cluster.etcdctl(["put", key, value, &format!("--lease={lease:x}")]);
+    };
+    let scene = Scene::new(|cluster| {
+        transaction(cluster, "put app/config old\nput app/now-leased old\n");
+        leased(cluster, "app/leader", "old");
+        leased(cluster, "app/member", "old");
+    });
+    scene.cluster.etcdctl(["del", "--prefix", "app/"]);
+    leased(&scene.cluster, "app/leader", "new");
+    leased(&scene.cluster, "app/now-leased", "new");
+    let damaged = scene.records();
+    for what in [&["app/", "--prefix"][..], &["app/leader", "app/member", "app/now-leased"]] {
+        assert_eq!(scene.put_back(&[what, &["--yes"]].concat()).0, Some(0));
+        scene.assert_back(&["app/config"], &damaged);
+    }
+    assert_eq!(scene.put_back(&["app/", "--prefix", "--drop-leases", "--yes"]).0, Some(0));
+    scene.assert_back(&["app/"], &damaged);
+    assert!(scene.records().values().all(|kv| kv["lease"].is_null()));
+}
+
+#[test]
+fn an_incomplete_selection_is_no_success() {
+    let marked = |kind: &str, name: &str| {
+        let metadata =
+            serde_json::json!({"name": name, "deletionTimestamp": "2026-01-01T00:00:00Z"});
+        format!(r#"{{"apiVersion":"v1","kind":"{kind}","metadata":{metadata}}}"#)
+    };
+    let scene = Scene::new(|cluster| {
+        put(cluster, "/registry/configmaps/shop/m", MAP);
+        put(cluster, "/registry/configmaps/shop/sealed", "k8s:enc:aescbc:v1:old:????");
+        put(cluster, "/registry/configmaps/bank/m", MAP);
+        put(cluster, "/registry/configmaps/bank/going", &marked("ConfigMap", "going"));
+        put(cluster, "/registry/configmaps/swept/m", MAP);
+        put(cluster, "/registry/namespaces/swept", &marked("Namespace", "swept"));
+    });
+    scene.cluster.etcdctl(["del", "--prefix", "/registry/configmaps/shop/"]);
+    let snapshot = scene.snapshot();
+    let manifest =
+        |what: &[&str]| rekindle([&["put-back", &snapshot, "--as=manifest"], what].concat());
+    // The labels of an encrypted object are unknown.
+    failed(3, ["get", &snapshot, "cm", "-n=shop", "-l=app=web"]);
+    failed(3, manifest(&["-n=shop", "-l=app=web"]));
+    assert_eq!(scene.put_back(&["cm", "-n=shop", "-l=app=web", "--yes"]).0, Some(3));
+
+    done(manifest(&["-n=bank"]));
+    failed(1, manifest(&["-n=bank", "cm/going"]));
+    assert_eq!(scene.put_back(&["/registry/configmaps/bank/going", "--yes"]).0, Some(1));
+    done(manifest(&["-n=swept", "cm/m"]));
+    failed(1, manifest(&["-n=swept"]));
+
+    let keys = scene.place.path().join("keys.yaml");
+    let key = serde_json::json!({"name": "new", "secret": "QUFBQUFBQUFBQUFBQUFBQQ=="});
+    let resources = serde_json::json!([{"resources": ["configmaps"], "providers": [{"aescbc": {"keys": [key]}}]}]);
+    std::fs::write(&keys, format!("kind: EncryptionConfiguration\nresources: {resources}"))
+        .unwrap();
+    let flag = format!("--encryption-config={}", keys.display());
+    assert_eq!(scene.put_back(&["cm/sealed", "-n=shop", "--yes", &flag]).0, Some(4));
+    assert!(!scene.records().contains_key("/registry/configmaps/shop/sealed"));
+}
+
 /// Enough keys for their names to fill a pipe, so that `put-back` blocks until the test reads.
 const MANY: usize = 1000;
 
@@ -209,7 +273,7 @@ fn prints_objects_as_manifests() {
     let snapshot = scene.snapshot();
     let words = ["put-back", &snapshot, "-n=shop", "--as=manifest"];
     let map = "---\napiVersion: v1\ndata:\n  a: b\nkind: ConfigMap\nmetadata:\n  labels:\n    app: web\n  name: m\n";
-    assert_eq!(done(words), map);
+    assert_eq!(exits(4, words).stdout, map);
     let shown = done(words.iter().chain(&["--show-secrets"]));
     assert!(
         shown.contains(map) && shown.contains("p: aHVzaA==") && !shown.contains("uid"),
@@ -279,6 +343,32 @@ fn restores_objects_through_the_api() {
     );
     let value = |path: &str| kept.lock().unwrap().objects[path]["data"]["a"].clone();
     assert_eq!((value(&secret), value(&owned)), ("owner".into(), "newer".into()));
+}
+
+/// A revert that has created an object stays a success after a controller has written to that object.
+#[test]
+fn a_revert_fails_only_on_a_conflict() {
+    let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
+    let mut capture = place.capture(&cluster, "host", &[]);
+    capture.wait_for("saved base backup");
+    let before = place.at(put(&cluster, "/registry/configmaps/shop/m", MAP));
+    cluster.etcdctl(["del", "/registry/configmaps/shop/m"]);
+    place.wait_until_it_has(put(&cluster, "mark", "1"));
+    let kubeconfig = place.path().join("kubeconfig");
+    let kept = api_server::serve(&kubeconfig);
+    let flag = format!("--kubeconfig={}", kubeconfig.display());
+    let revert = ["put-back", &before, "--until=latest", "--yes", &flag];
+    done(revert);
+    for (manager, code) in [("kube-controller-manager", 0), ("kubectl-edit", 1)] {
+        let fields = serde_json::json!({"f:data": {"f:added": {}}});
+        let mut served = kept.lock().unwrap();
+        let object = served.objects.get_mut("/api/v1/namespaces/shop/configmaps/m").unwrap();
+        object["data"]["added"] = "x".into();
+        object["metadata"]["managedFields"] =
+            serde_json::json!([{"manager": manager, "fieldsV1": fields}]);
+        drop(served);
+        exits(code, revert);
+    }
 }
 
 /// An old backup has objects in API versions that are no longer served. Each is reported, without

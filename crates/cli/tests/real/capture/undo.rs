@@ -34,7 +34,8 @@ fn restores_deleted_keys_and_keeps_later_writes() {
     assert_eq!(value_of(&cluster, "/app/1"), "");
 
     let result: Value =
-        serde_json::from_str(&done(undo(&["--prefix=/app/", "--yes", "-w=json"]))).unwrap();
+        serde_json::from_str(&exits(1, undo(&["--prefix=/app/", "--yes", "-w=json"])).stdout)
+            .unwrap();
     let reasons = result["items"].as_array().unwrap().iter().map(|item| item["reason"].clone());
     assert_eq!(reasons.collect::<Value>(), json!([null, null, "nameReused", "lease"]));
     let keys = ["/app/1", "/app/2", "/app/3", "/app/lock", "/other"];
@@ -43,6 +44,54 @@ fn restores_deleted_keys_and_keeps_later_writes() {
     capture.stop();
     cluster.etcdctl(["del", "/app/1"]);
     assert!(failed(4, undo(&["--prefix=/", "--yes"])).contains("newest deletions may be missing"));
+    failed(4, undo(&["--prefix=/", "--yes", "--until=1s"]));
+}
+
+/// Neither a lock that its holder has taken again nor a later change to a restored key is a failure.
+#[test]
+fn a_successful_undo_can_be_repeated() {
+    let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
+    let mut capture = place.capture(&cluster, "host", &[]);
+    capture.wait_for("saved base backup");
+    let lease = cluster.etcdctl_json(["lease", "grant", "600"])["ID"].as_i64().unwrap();
+    let lock =
+        |holder| cluster.etcdctl(["put", "/app/lock", holder, &format!("--lease={lease:x}")]);
+    lock("one");
+    put(&cluster, "/app/count", "1");
+    cluster.etcdctl(["del", "--prefix", "/app/"]);
+    lock("two");
+    let (archive, endpoints) = (place.archive(), format!("--endpoints={}", endpoints(&cluster)));
+    let undo = ["undo", archive.to_str().unwrap(), &endpoints, "--prefix=/app/", "--yes"];
+    done(undo);
+    assert_eq!(value_of(&cluster, "/app/count"), "1");
+    put(&cluster, "/app/count", "2");
+    done(undo);
+    assert_eq!(["/app/count", "/app/lock"].map(|key| value_of(&cluster, key)), ["2", "two"]);
+}
+
+#[test]
+fn a_gap_in_the_period_is_no_success() {
+    let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
+    let (archive, endpoints) = (place.archive(), format!("--endpoints={}", endpoints(&cluster)));
+    let archive = archive.to_str().unwrap();
+    let since = put(&cluster, "/app/unseen", "1").to_string();
+    let mut capture = place.capture(&cluster, "host", &[]);
+    capture.wait_for("saved base backup");
+    place.wait_until_it_has(put(&cluster, "/app/seen", "1"));
+    capture.stop();
+    cluster.etcdctl(["del", "/app/unseen"]);
+    put(&cluster, "mark", "1");
+    cluster.etcdctl(["compact", "--physical", &put(&cluster, "mark", "2").to_string()]);
+    let mut capture = place.capture(&cluster, "host", &[]);
+    capture.wait_for("saved base backup");
+    put(&cluster, "mark", "3");
+    cluster.etcdctl(["del", "/app/seen"]);
+    let undo = ["undo", archive, &endpoints, "--prefix=/app/", "--yes"];
+    failed(1, undo.iter().chain(&["--since=1h"]));
+    assert_eq!(["/app/seen", "/app/unseen"].map(|key| value_of(&cluster, key)), ["1", ""]);
+    // The latest incident is after the gap.
+    done(undo);
+    assert!(exits(1, ["history", archive, "--since", &since]).stdout.contains("/app/seen"));
 }
 
 #[test]

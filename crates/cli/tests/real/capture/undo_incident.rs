@@ -99,8 +99,9 @@ fn the_result_counts_against_the_burst_and_names_the_command_for_the_rest() {
     scene.delete(&objects.each_ref().map(|(path, ..)| *path));
     objects[5..].iter().for_each(|(path, kind, _)| scene.put(path, kind, "new", &none));
 
+    let undo = |more: &[&str]| scene.undo(&[more, &["--etcd-prefix=/kubernetes.io"]].concat());
     let plan: Value =
-        serde_json::from_str(&done(scene.undo(&["-n=shop", "--dry-run", "-w=json"]))).unwrap();
+        serde_json::from_str(&done(undo(&["-n=shop", "--dry-run", "-w=json"]))).unwrap();
     let counts = ["total", "returning", "leftToControllers", "notRestored", "outsideSelection"];
     assert_eq!(
         counts.map(|name| plan["incident"][name].as_i64().unwrap()),
@@ -108,9 +109,9 @@ fn the_result_counts_against_the_burst_and_names_the_command_for_the_rest() {
         "{plan:#}"
     );
     assert_eq!(plan["planned"], 2);
-    assert!(done(scene.undo(&["route/web", "-n=shop", "--dry-run"])).contains("create  1 route\n"));
+    assert!(done(undo(&["route/web", "-n=shop", "--dry-run"])).contains("create  1 route\n"));
 
-    let printed = exits(0, scene.undo(&["-n=shop", "--yes"]));
+    let printed = exits(1, undo(&["-n=shop", "--yes"]));
     assert!(!printed.stderr.contains("Not selected"), "printed twice: {}", printed.stderr);
     let result = printed.stdout;
     let lines: Vec<_> = result.lines().collect();
@@ -130,10 +131,10 @@ fn the_result_counts_against_the_burst_and_names_the_command_for_the_rest() {
     assert_eq!(scene.get("clusterroles/"), "");
 
     let put_back = lines.iter().find(|line| line.contains("rekindle put-back")).unwrap();
-    done(put_back.split_whitespace().skip(1).chain(["--as=manifest"]));
+    done(put_back.split_whitespace().skip(1).chain(["--as=manifest", "--show-secrets"]));
 
     let rest = lines.last().unwrap().split_whitespace().skip(1);
-    assert!(done(rest.chain(["--yes"])).contains("Restored 1 of 7 objects"));
+    assert!(exits(1, rest.chain(["--yes"])).stdout.contains("Restored 1 of 7 objects"));
     assert_ne!(scene.get("clusterroles/"), "");
     assert_eq!(scene.get("volumeattachments/") + &scene.get("/tenant/configmaps/"), "");
 }
@@ -309,12 +310,11 @@ fn a_raw_revert_keeps_the_keys_that_changed_again() {
     };
     failed(2, put_back(&[&format!("--until={}", before - 1)]));
     failed(2, put_back(&[&until, "--manager=kubectl"]));
-    let printed = exits(0, put_back(&[&until])).stderr;
-    assert!(
-        printed.contains("one change was not reverted") && printed.contains("/app/twice"),
-        "{printed}"
-    );
+    let printed = failed(1, put_back(&[&until]));
+    assert!(printed.contains("because of a conflict: /app/twice"), "{printed}");
     assert_eq!(Vec::from_iter(scene.get("/app/").lines()), ["good", "bad", "good", "kept", "kept"]);
+    set(&["twice"], "good");
+    done(put_back(&[&until]));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::halt::{Halt, ignore_early_stop};
 use super::lines::LineWriter;
 use super::objects::KubernetesOptions;
 use super::open::{BrowseOptions, BrowseSource};
+use super::prefix::Subject;
 use super::render::{change_json, format_change, to_json};
 use super::typed_key::TypedKey;
 use crate::runtime::context::Context;
@@ -12,6 +13,7 @@ use crate::runtime::options::{OtherStorageOptions, StorageOptions};
 use crate::runtime::report::Format;
 use crate::runtime::text::{format_bytes, group_digits};
 use rekindle_archive::HistoryReader;
+use rekindle_browse::undo::kind_of;
 use rekindle_browse::{
     ChangeKind, Comparison, DiffTotals, Difference, Differences, DigestSeed, Entry, FieldChange,
     KeyFilter, KeyGroup, KeyGrouper, KeyMetadata, Keyspace, RevisionDiff, Secrets, StoredValue,
@@ -21,7 +23,7 @@ use rekindle_etcd::{KeyValue, Revision};
 use rekindle_k8s::Decoder;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::browse::{self as json, KeyState, Sum, Totals};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -81,9 +83,14 @@ pub fn run(
         false => None,
     };
     let kubernetes = &options.kubernetes;
+    // The keys of one group have the same prefix.
+    let mut groups = BTreeSet::new();
+    let keys = differences.iter().map(|it| it.key).filter(|key| groups.insert(kind_of(key, true)));
+    let keys: BTreeSet<_> = keys.map(<[u8]>::to_vec).collect();
+    let (decoder, _) = kubernetes.resolve((context, access), &a, Subject::Displayed(&keys))?;
     let report = DiffReport {
         options,
-        decoder: kubernetes.decoder(&a)?,
+        decoder,
         secrets: kubernetes.secrets(),
         differences: &differences,
         changed_entries: values,

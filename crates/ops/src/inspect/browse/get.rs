@@ -6,6 +6,7 @@ use super::lines::LineWriter;
 use super::list::ListWriter;
 use super::objects::{self, KubernetesOptions, ResourceArg};
 use super::open::{BrowseOptions, BrowseSource};
+use super::prefix::Subject;
 use super::render::base64;
 use super::selector::SelectorOptions;
 use super::suggest::SourceCommands;
@@ -14,7 +15,7 @@ use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::StorageOptions;
 use crate::runtime::report::Format;
-use crate::runtime::text::format_bytes;
+use crate::runtime::text::{format_bytes, name_some};
 use clap::ValueEnum;
 use rekindle_browse::{
     Content, Entry, KeyFilter, Keyspace, Secrets, Selection, StoredValue, Target, printable,
@@ -25,6 +26,7 @@ use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
 use serde_json::json;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -78,31 +80,81 @@ pub fn run(
 ) -> Result<(), Failure> {
     let access = &options.access;
     access.check_connect_flags(&[&options.source])?;
-    let commands = SourceCommands {
+    let commands = |kubernetes| SourceCommands {
         source: options.source.clone(),
         store: options.store.clone(),
-        kubernetes: options.kubernetes.clone(),
+        kubernetes,
         context: context.clone(),
     };
     if options.what.is_empty() && !options.filter.is_set() {
         return Err(Failure::usage("no key or object was specified").remedy(advice!(
             "pass a key, or objects such as `deploy/web -n shop`; ",
-            commands.list_keys(),
+            commands(options.kubernetes.clone()).list_keys(),
             " lists the available keys"
         )));
     }
-    let kubernetes = &options.kubernetes;
     let source = access.open(context, &options.source, &options.store)?;
-    let get = GetCommand {
-        filter: options.filter.clone(),
-        source: &source,
-        decoder: kubernetes.decoder(&source)?,
-        secrets: kubernetes.secrets(),
-        options,
-        format,
-        commands,
+    let get = |subject: Subject<'_>| {
+        let (decoder, kubernetes) =
+            options.kubernetes.resolve((context, access), &source, subject)?;
+        Ok::<_, Failure>(GetCommand {
+            filter: options.filter.clone(),
+            source: &source,
+            decoder,
+            secrets: kubernetes.secrets(),
+            options,
+            format,
+            commands: commands(kubernetes),
+            incomplete: RefCell::default(),
+        })
     };
-    ignore_early_stop(get.run(lines))
+    ignore_early_stop(print(options, &source, get, lines))
+}
+
+/// Treats arguments in kubectl's syntax as objects. Other arguments, and those that match no
+/// object, are treated as keys.
+fn print<'a>(
+    options: &GetOptions,
+    source: &BrowseSource,
+    get: impl Fn(Subject<'_>) -> Result<GetCommand<'a>, Failure>,
+    lines: &mut LineWriter,
+) -> Result<(), Halt> {
+    let filter = &options.filter;
+    let typed = objects::parse_resource_args(&options.what);
+    let are_keys = typed.is_none() && !options.what.is_empty();
+    if are_keys && filter.is_set() {
+        let what = "an etcd key cannot be combined with flags that select Kubernetes objects";
+        return Err(Failure::usage(what).remedy("remove -n, -A, -l and --kind").into());
+    }
+    let mut names = typed.unwrap_or_default();
+    names.extend(filter.kinds()?);
+    let built_in: Vec<_> = rekindle_k8s::Resource::built_in().collect();
+    let is_built_in = !names.is_empty() && objects::resolve_targets(&names, &built_in).is_some();
+    let mut of_objects = None;
+    if filter.is_set() || is_built_in {
+        let command = get(if names.is_empty() { Subject::Objects } else { Subject::Types })?;
+        if command.print_objects(&names, lines)? {
+            return Ok(());
+        }
+        if filter.is_set() {
+            return Err(command.not_found().into());
+        }
+        of_objects = Some(command);
+    }
+    let resolve = |key: &OsString| TypedKey::new(key).resolve(&[source], KeyFilter::single);
+    let keys: BTreeSet<_> = options.what.iter().map(resolve).collect::<Result<_, _>>()?;
+    let of_keys = get(Subject::Displayed(&keys))?;
+    if of_keys.print_keys(&keys, lines)? {
+        return Ok(());
+    }
+    if !names.is_empty() && !is_built_in {
+        let command = get(Subject::Types)?;
+        if command.print_objects(&names, lines)? {
+            return Ok(());
+        }
+        of_objects = Some(command);
+    }
+    Err(of_objects.unwrap_or(of_keys).not_found().into())
 }
 
 /// Maximum bytes of values held in memory at once.
@@ -119,6 +171,8 @@ struct GetCommand<'a> {
     source: &'a BrowseSource,
     decoder: Decoder,
     secrets: Secrets,
+    /// The keys of the objects that were printed in part, or whose labels could not be read.
+    incomplete: RefCell<Vec<String>>,
 }
 
 /// A selected key with its decoded object.
@@ -130,42 +184,37 @@ struct SelectedObject {
 }
 
 impl GetCommand<'_> {
-    /// Treats arguments in kubectl's syntax as objects. Other arguments, and those that match no
-    /// object, are treated as keys.
-    fn run(&self, lines: &mut LineWriter) -> Result<(), Halt> {
-        let filter = &self.filter;
-        let typed = objects::parse_resource_args(&self.options.what);
-        let are_keys = typed.is_none() && !self.options.what.is_empty();
-        if are_keys && filter.is_set() {
-            let what = "an etcd key cannot be combined with flags that select Kubernetes objects";
-            return Err(Failure::usage(what).remedy("remove -n, -A, -l and --kind").into());
-        }
-        let mut names = typed.unwrap_or_default();
-        names.extend(filter.kinds()?);
-        let built_in: Vec<_> = rekindle_k8s::Resource::built_in().collect();
-        let is_built_in =
-            !names.is_empty() && objects::resolve_targets(&names, &built_in).is_some();
-        if (filter.is_set() || is_built_in) && self.print_objects(&names, lines)? {
+    /// Fails if the output lacks a part of what was selected.
+    fn ensure_complete(&self) -> Result<(), Failure> {
+        let keys = self.incomplete.borrow();
+        if keys.is_empty() {
             return Ok(());
         }
-        if !filter.is_set() {
-            if self.print_keys(lines)? {
-                return Ok(());
-            }
-            if !names.is_empty() && !is_built_in && self.print_objects(&names, lines)? {
-                return Ok(());
-            }
-        }
+        let message = format!(
+            "the output is incomplete, because these objects cannot be fully decoded: {}",
+            name_some(&keys)
+        );
+        Err(Failure::new(Code::BadData, message).remedy(
+            "pass --encryption-config if the objects are encrypted at rest, or use -o raw to \
+             print their complete values",
+        ))
+    }
+
+    fn note_if_incomplete(&self, object: &Object, key: &[u8]) {
+        self.incomplete.borrow_mut().extend((!object.is_whole).then(|| printable(key)));
+    }
+
+    fn not_found(&self) -> Failure {
         let what: Vec<_> =
             self.options.what.iter().map(|key| TypedKey::new(key).printable()).collect();
-        let what = match (&what[..], &filter.namespace) {
+        let what = match (&what[..], &self.filter.namespace) {
             ([], _) => "no matching objects found".to_owned(),
             (what, Some(namespace)) => {
                 format!("{} not found in namespace {namespace}", what.join(", "))
             }
             (what, None) => format!("{} not found", what.join(", ")),
         };
-        Err(Failure::new(Code::NotFound, what).remedy(self.not_found_remedy()).into())
+        Failure::new(Code::NotFound, what).remedy(self.not_found_remedy())
     }
 
     /// Returns the advice for a key or object that was not found.
@@ -193,10 +242,7 @@ impl GetCommand<'_> {
     }
 
     /// Prints the values of the given keys. Returns false if none of them exists.
-    fn print_keys(&self, lines: &mut LineWriter) -> Result<bool, Halt> {
-        let resolve =
-            |key: &OsString| TypedKey::new(key).resolve(&[self.source], KeyFilter::single);
-        let typed: BTreeSet<_> = self.options.what.iter().map(resolve).collect::<Result<_, _>>()?;
+    fn print_keys(&self, typed: &BTreeSet<Vec<u8>>, lines: &mut LineWriter) -> Result<bool, Halt> {
         let found = self.read_values(KeyFilter::Keys(typed.clone()))?;
         if found.is_empty() {
             return Ok(false);
@@ -206,7 +252,7 @@ impl GetCommand<'_> {
         }
         lines.flush()?;
         match typed.iter().find(|key| !found.contains_key(key.as_slice())) {
-            None => Ok(true),
+            None => Ok(self.ensure_complete().map(|()| true)?),
             Some(key) => {
                 Err(Failure::new(Code::NotFound, format!("key {} not found", printable(key)))
                     .into())
@@ -248,7 +294,9 @@ impl GetCommand<'_> {
         }
         match (stored.content(&self.decoder, self.secrets), self.options.form) {
             (Content::Object(object), form) => {
-                warn_if_incomplete(&self.commands.context, &object, &shown);
+                if form != Some(ValueFormat::Name) {
+                    self.note_if_incomplete(&object, key);
+                }
                 let text = match form {
                     Some(ValueFormat::Json) => object.to_json(),
                     Some(ValueFormat::Name) => shown + "\n",
@@ -320,6 +368,7 @@ impl GetCommand<'_> {
             _ => {}
         }
         lines.flush()?;
+        self.ensure_complete()?;
         Ok(is_any)
     }
 
@@ -348,6 +397,8 @@ impl GetCommand<'_> {
                 let object = self.decoder.decode(&key, value, entry.mod_revision).ok();
                 if selection.matches_labels(object.as_ref()) {
                     show(SelectedObject { key, entry, object_key: named, object })?;
+                } else if object.is_none() {
+                    self.incomplete.borrow_mut().push(printable(&key));
                 }
             }
         }
@@ -364,7 +415,7 @@ impl GetCommand<'_> {
                 objects::unreadable_value_error(&stored, &self.decoder, &printable(&key)).into()
             );
         };
-        warn_if_incomplete(&self.commands.context, &object, &printable(&key));
+        self.note_if_incomplete(&object, &key);
         Ok(match self.secrets {
             Secrets::Shown => object,
             Secrets::Hidden => object.masked(),
@@ -411,15 +462,6 @@ impl SelectedObject {
         let group =
             self.object_key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
         printable(format!("{kind}{group}/{}", self.object_key.name).as_bytes())
-    }
-}
-
-fn warn_if_incomplete(context: &Context, object: &Object, shown: &str) {
-    if !object.is_whole {
-        context.warn(format!(
-            "{shown} has fields that this version of rekindle cannot decode; use -o raw \
-             to print the complete value"
-        ));
     }
 }
 

@@ -4,6 +4,7 @@ use super::halt::{Halt, ignore_early_stop};
 use super::lines::LineWriter;
 use super::objects::{self, KubernetesOptions};
 use super::open::{BrowseOptions, BrowseSource};
+use super::prefix::Subject;
 use super::render::{change_json, format_change, format_lease, to_json};
 use super::reverts::SingleChange;
 use super::suggest::{SourceCommands, with_key};
@@ -20,7 +21,8 @@ use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::points::Catalog;
 use rekindle_archive::{HistoryReader, LogRange, WriteTime};
 use rekindle_browse::{
-    FieldChange, KeyHistory, KeyVersion, StoredValue, VersionKind, printable, printable_json,
+    FieldChange, KeyFilter, KeyHistory, KeyVersion, StoredValue, VersionKind, printable,
+    printable_json,
 };
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, Resource};
@@ -29,7 +31,7 @@ use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::browse::{Coverage, History, MissingRevisions, Version};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -80,6 +82,33 @@ pub struct HistoryOptions {
 }
 
 impl HistoryOptions {
+    /// Builds the decoder for the cluster that the arguments mean, and the options for suggested commands.
+    fn resolve(
+        &self,
+        context: &Context,
+        source: &BrowseSource,
+    ) -> Result<(Decoder, Self), Failure> {
+        let typed = TypedKey::new(&self.key);
+        let keys = BTreeSet::from_iter(typed.readings().map(<[u8]>::to_vec));
+        let range = KeyFilter::prefix(typed.common_prefix());
+        let is_range = self.prefix || self.since.is_some();
+        let is_type = objects::names_built_in_types(std::slice::from_ref(&self.key));
+        let is_key =
+            || Ok::<_, Failure>(!read_history(source, typed.common_prefix())?.versions.is_empty());
+        let subject = match (is_range, is_type, &self.namespace) {
+            _ if self.key.is_empty() => Subject::Objects,
+            (true, None, _) => Subject::Keys(&range),
+            (true, _, None) if self.since.is_none() => Subject::Keys(&range),
+            (true, Some(_), _) => Subject::Objects,
+            (false, None, _) => Subject::Displayed(&keys),
+            (false, Some(false), None) if is_key()? => Subject::Displayed(&keys),
+            (false, Some(_), _) => Subject::Types,
+        };
+        let (decoder, kubernetes) =
+            self.kubernetes.resolve((context, &self.access), source, subject)?;
+        Ok((decoder, Self { kubernetes, ..self.clone() }))
+    }
+
     /// Builds commands that read the same source.
     pub(super) fn commands(&self, context: &Context) -> SourceCommands {
         SourceCommands {
@@ -136,13 +165,15 @@ pub fn run(
         )
         .remedy("use an archive or a snapshot of the cluster as the source"));
     }
+    let (decoder, options) = options.resolve(context, &source)?;
+    let options = &options;
     if let Some(since) = &options.since {
-        return super::period_history::run(context, options, (&source, since), format, lines);
+        let source = (&source, &decoder);
+        return super::period_history::run(context, options, source, since, format, lines);
     }
     if options.prefix {
-        return super::prefix_history::run(context, options, &source, format, lines);
+        return super::prefix_history::run(context, options, (&source, &decoder), format, lines);
     }
-    let decoder = options.kubernetes.decoder(&source)?;
     let (key, key_history) =
         find_history(&options.key, options.namespace.as_deref(), &source, &decoder)?;
     let what = format!("no versions of {} found", printable(&key));

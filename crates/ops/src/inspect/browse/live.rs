@@ -134,6 +134,26 @@ impl LiveCluster {
         }
     }
 
+    /// Calls `visit` with pages of all keys and values. If it returns a prefix that ends with a slash, the
+    /// remaining keys with that prefix are left out.
+    pub(super) fn skim(
+        &self,
+        mut visit: impl FnMut(&[(&[u8], &[u8])]) -> Option<String>,
+    ) -> Result<(), Failure> {
+        let mut keys = Keys::all();
+        loop {
+            let page = self.calls.wait(self.read(Range::new(keys).limit(FIRST_PAGE_KEYS)))?;
+            let pairs = Vec::from_iter(page.kvs.iter().map(|kv| (&kv.key[..], &kv.value[..])));
+            let skipped = visit(&pairs);
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
+            // The character after the slash is 0.
+            keys = match skipped.as_deref().and_then(|prefix| prefix.strip_suffix('/')) {
+                Some(prefix) => Keys::from(format!("{prefix}0").into_bytes()),
+                None => Keys::all().after(&last.key),
+            };
+        }
+    }
+
     fn read_keys<'a>(
         &self,
         mut keys: impl Iterator<Item = &'a Vec<u8>>,

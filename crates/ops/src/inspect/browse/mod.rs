@@ -13,6 +13,7 @@ pub mod objects;
 pub mod open;
 pub(crate) mod period;
 mod period_history;
+pub(crate) mod prefix;
 mod prefix_history;
 pub mod render;
 mod reverts;

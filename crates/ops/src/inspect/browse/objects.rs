@@ -1,7 +1,9 @@
 //! Parses kubectl-style object arguments, and configures the object decoder.
 
-use super::halt::{Halt, ignore_early_stop};
-use super::open::BrowseSource;
+use super::halt::ignore_early_stop;
+use super::open::{BrowseOptions, BrowseSource};
+use super::prefix::{self, Choice, PrefixSearch, Subject};
+use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::source::at_rest;
 use clap::Args;
@@ -17,15 +19,12 @@ use std::path::PathBuf;
 /// Key prefix of CustomResourceDefinitions, relative to the API server's etcd prefix.
 const CRD_PREFIX: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
 
-/// Number of records in which the key prefix is looked for. An API server's first objects come first.
-const SAMPLED_RECORDS: usize = 150;
-
 /// Controls how Kubernetes objects are decoded.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Kubernetes")]
 pub struct KubernetesOptions {
     /// Key prefix under which the API server stores objects (its --etcd-prefix flag) [default:
-    /// found in the data]
+    /// the only one in the data, or that of this host's API server]
     #[arg(long, value_name = "PREFIX")]
     pub etcd_prefix: Option<String>,
     /// Print the contents of Secrets.
@@ -38,18 +37,27 @@ pub struct KubernetesOptions {
 }
 
 impl KubernetesOptions {
-    /// Builds the decoder for a source. It finds the settings that the flags do not give.
-    pub fn decoder(&self, source: &BrowseSource) -> Result<Decoder, Failure> {
-        let archived = source.archived();
-        let is_kubernetes = archived.is_none_or(|point| point.base.is_kubernetes);
-        let prefix =
-            self.etcd_prefix.clone().or_else(|| is_kubernetes.then(|| find_prefix(source))?);
+    /// Builds the decoder for the cluster that a command means. Also returns the options with which a
+    /// suggested command selects the same cluster.
+    pub(crate) fn resolve(
+        &self,
+        (context, access): (&Context, &BrowseOptions),
+        source: &BrowseSource,
+        subject: Subject<'_>,
+    ) -> Result<(Decoder, Self), Failure> {
+        let (flag, selector) = (self.etcd_prefix.as_deref(), access.connect.selector());
+        let Choice { decoder, needs_flag } =
+            PrefixSearch { context, source, flag, selector }.choose(subject)?;
         let mut keys = self.present_keys()?;
-        if let Some(point) = archived.filter(|_| is_kubernetes && self.encryption_config.is_none())
-        {
+        let archived = source.archived().filter(|point| point.base.is_kubernetes);
+        if let Some(point) = archived.filter(|_| self.encryption_config.is_none()) {
             at_rest::archived_keys(point).take(2).for_each(|(_, more)| keys.extend(more));
         }
-        Ok(prefix.as_deref().map_or_else(Decoder::default, Decoder::new).with_keys(keys))
+        let mut options = self.clone();
+        if needs_flag {
+            options.etcd_prefix = Some(prefix::display(decoder.prefix()));
+        }
+        Ok((decoder.with_keys(keys), options))
     }
 
     /// The encryption keys that the API server has now, as far as they are known.
@@ -64,26 +72,6 @@ impl KubernetesOptions {
     pub fn secrets(&self) -> Secrets {
         if self.show_secrets { Secrets::Shown } else { Secrets::Hidden }
     }
-}
-
-/// The key prefix of the first Kubernetes object, unless a cluster uses the default prefix. Read
-/// errors are ignored, because the command's own reads report them.
-fn find_prefix(source: &BrowseSource) -> Option<String> {
-    let (default, mut found, mut count) = (Decoder::default(), None, 0);
-    let _ = source.for_each(&KeyFilter::prefix(b""), &mut |_, kv| {
-        count += 1;
-        found = Decoder::find_prefix(kv.key, kv.value);
-        let is_done = found.is_some() || default.key(kv.key).is_some() || count == SAMPLED_RECORDS;
-        if is_done { Err(Halt::Stopped) } else { Ok(()) }
-    });
-    let mut found = Some(found.filter(|prefix| prefix != default.prefix())?);
-    // Several API servers can share one etcd.
-    let key = format!("{}/namespaces/kube-system", default.prefix());
-    let _ = source.for_each(&KeyFilter::single(key.as_bytes()), &mut |_, kv| {
-        found.take_if(|_| kv.key == key.as_bytes());
-        Ok(())
-    });
-    found
 }
 
 /// A resource type as the user typed it, with an optional object name.

@@ -21,6 +21,13 @@ pub(crate) struct ClusterPoints<'a> {
     pub point: &'a ArchivePoint,
 }
 
+/// The restore point at the end of a period.
+pub(crate) struct PeriodEnd {
+    pub source: BrowseSource,
+    /// Whether the archive ends before the period. Either the cluster was idle, or changes are missing.
+    pub is_early: bool,
+}
+
 /// The time that the text after an `@` names, if it names one.
 pub(super) fn time_of(text: &str) -> Option<Moment> {
     match parse_selector(text, now()).ok()?.at {
@@ -42,9 +49,10 @@ impl ClusterPoints<'_> {
     }
 
     /// Opens the restore point of `--until`. Continuous backup may not have uploaded a recent time yet.
-    pub(crate) fn open_end(&self, until: &str) -> Result<BrowseSource, Failure> {
+    pub(crate) fn open_end(&self, until: &str) -> Result<PeriodEnd, Failure> {
         let until = absolute_point(until, &jiff::Zoned::now())?;
-        let Some(time) = time_of(&until) else { return self.open(&until) };
+        let end = |is_early| self.open(&until).map(|source| PeriodEnd { source, is_early });
+        let Some(time) = time_of(&until) else { return end(false) };
         if time > now() {
             return Err(Failure::usage(format!("--until is in the future: {}", format_time(time)))
                 .remedy("use `--until latest` for everything up to the archive's end"));
@@ -57,10 +65,10 @@ impl ClusterPoints<'_> {
                     "the archive's last change is from {}. Later changes are left out",
                     format_time(newest.time())
                 ));
-                break;
+                return end(true);
             }
             self.context.calls()?.sleep(POLL_INTERVAL)?;
         }
-        self.open(&until)
+        end(false)
     }
 }

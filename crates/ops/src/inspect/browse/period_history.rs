@@ -49,7 +49,8 @@ fn point_of(source: &BrowseSource) -> Result<&ArchivePoint, Failure> {
 pub(super) fn run(
     context: &Context,
     options: &HistoryOptions,
-    (source, since): (&BrowseSource, &str),
+    (source, decoder): (&BrowseSource, &Decoder),
+    since: &str,
     format: Format,
     lines: &mut LineWriter,
 ) -> Result<(), Failure> {
@@ -57,6 +58,7 @@ pub(super) fn run(
     let context = &context.without_repeats();
     let points = ClusterPoints { context, access, store, point: point_of(source)? };
     let until = options.until.as_deref().map(|until| points.open_end(until)).transpose()?;
+    let until = until.map(|end| end.source);
     let end = point_of(until.as_ref().unwrap_or(source))?;
     let mut coverage = HistoryReport::of_point(end, &Catalog::read(&end.archive)?)?;
     let first =
@@ -80,10 +82,9 @@ pub(super) fn run(
             "check both times. Across a restore, compare two points with `rekindle diff`",
         ));
     }
-    let decoder = options.kubernetes.decoder(source)?;
     let targets = match objects::parse_resource_args(std::slice::from_ref(&options.key)) {
         Some(names) if !options.key.is_empty() => {
-            objects::resolve_targets_in_history(&names, source, &decoder)?
+            objects::resolve_targets_in_history(&names, source, decoder)?
         }
         _ => None,
     };
@@ -94,13 +95,7 @@ pub(super) fn run(
         return Err(super::prefix_history::unknown_type(options));
     }
     coverage.gaps.retain(|gap| gap.last > from);
-    for gap in &coverage.gaps {
-        context.warn(format!(
-            "changes may be missing, and the times shown may be too late: {}",
-            format_gap(gap)
-        ));
-    }
-    let period = Period { options, decoder: &decoder, targets, start: &start, end, coverage };
+    let period = Period { options, decoder, targets, start: &start, end, coverage };
     let list = period.read(from)?;
     let RevertCommands { commands: revert, omitted } = Reverts {
         options,
@@ -119,7 +114,15 @@ pub(super) fn run(
     };
     ignore_early_stop(
         printed.iter().try_for_each(|line| lines.write_line(line)).and_then(|()| lines.flush()),
-    )
+    )?;
+    let gaps = Vec::from_iter(period.coverage.gaps.iter().map(format_gap));
+    if gaps.is_empty() {
+        return Ok(());
+    }
+    let message =
+        format!("changes may be missing, and the times shown may be too late: {}", gaps.join("; "));
+    Err(Failure::new(Code::Failed, message)
+        .remedy("compare the restore points before and after the gap with `rekindle diff`"))
 }
 
 impl<'a> Period<'a> {
@@ -134,7 +137,8 @@ impl<'a> Period<'a> {
                 }
             })
         };
-        namespace.as_ref().is_none_or(is_in)
+        !self.decoder.is_foreign(key)
+            && namespace.as_ref().is_none_or(is_in)
             && match &self.targets {
                 Some(all) => {
                     self.decoder.key(key).is_some_and(|name| all.iter().any(|it| it.matches(&name)))

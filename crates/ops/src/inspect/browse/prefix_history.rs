@@ -43,16 +43,15 @@ struct PrefixHistory<'a> {
 pub(super) fn run(
     context: &Context,
     options: &HistoryOptions,
-    source: &BrowseSource,
+    (source, decoder): (&BrowseSource, &Decoder),
     format: Format,
     lines: &mut LineWriter,
 ) -> Result<(), Failure> {
-    let decoder = options.kubernetes.decoder(source)?;
-    let selection = select_objects(options, source, &decoder)?;
+    let selection = select_objects(options, source, decoder)?;
     let typed = TypedKey::new(&options.key);
     let is_wanted = |key: &[u8]| match &selection {
         Some(selection) => selection.match_key(key).is_some(),
-        None => typed.is_prefix_of(key),
+        None => typed.is_prefix_of(key) && !decoder.is_foreign(key),
     };
     let (mut activity, mut coverage) = (Activity::default(), HistoryReport::default());
     if let Some(point) = source.archived() {
@@ -61,11 +60,11 @@ pub(super) fn run(
             &coverage.timelines,
             Revision::default(),
             |_| true,
-            |key, kv, when| activity.add(&decoder, (key, kv), Some(when), is_wanted(kv.key)),
+            |key, kv, when| activity.add(decoder, (key, kv), Some(when), is_wanted(kv.key)),
         )?;
     } else {
         ignore_early_stop(source.for_each_version(&mut |key, kv| {
-            activity.add(&decoder, (key, kv), None, is_wanted(kv.key));
+            activity.add(decoder, (key, kv), None, is_wanted(kv.key));
             Ok(())
         }))?;
     }

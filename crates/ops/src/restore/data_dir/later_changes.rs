@@ -86,7 +86,8 @@ fn describe_objects(
     if is_mostly_deleted(&changes) {
         let undo = ShellCommand::rekindle("undo")
             .location(point.archive.store().location())
-            .flag("--since", format_time(point.time()));
+            .flag("--since", format_time(point.time()))
+            .arg("--whole-burst");
         lines.push(format!(
             "most of these changes are deletions. To undo only those, without downtime, run `{}`",
             context.shorten(&context.suggest(undo))

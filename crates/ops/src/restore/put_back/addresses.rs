@@ -58,15 +58,15 @@ pub(super) fn reserve(
     Err(Failure::new(Code::Transient, message))
 }
 
-/// Waits until each of the cluster's `services` has its addresses to itself. Returns a message about
-/// those that cannot be checked, if there are any.
+/// Waits until each of the cluster's `services` has its addresses to itself. Fails if that cannot be
+/// confirmed.
 pub(crate) fn ensure_reserved(
     context: &Context,
     cluster: (&LiveCluster, &Decoder),
     services: &[&KeyState],
-) -> Result<Option<String>, Failure> {
+) -> Result<(), Failure> {
     if services.is_empty() {
-        return Ok(None);
+        return Ok(());
     }
     let (context, deadline) = (context.without_repeats(), Instant::now() + REPAIR_TIMEOUT);
     loop {
@@ -86,12 +86,16 @@ pub(crate) fn ensure_reserved(
             ));
         }
         let Some(free) = names(AddressState::Free) else {
-            return Ok(names(AddressState::Unknown).map(|names| {
-                format!(
-                    "cannot check the IP addresses and node ports of these Services, because they \
-                     cannot be decrypted: {names}"
-                )
-            }));
+            let Some(names) = names(AddressState::Unknown) else { return Ok(()) };
+            let message = format!(
+                "cannot check the IP addresses and node ports of these Services, because they \
+                 cannot be decrypted: {names}"
+            );
+            return Err(Failure::new(Code::Failed, message).remedy(
+                "check with `kubectl get services -A` that no two Services have the same IP \
+                 address or node port. The Services already exist in the cluster. If the API \
+                 server encrypts with a local key, --encryption-config FILE allows this check",
+            ));
         };
         if Instant::now() >= deadline {
             let message = format!(

@@ -1,7 +1,7 @@
 //! `put-back --until`: finds the objects that changed in the period. Each is reverted, or listed with a reason.
 
 use super::period::nothing_changed;
-use super::{BackupObjects, PutBackOptions, read_objects};
+use super::{BackupObjects, PutBackOptions, may_match, read_objects};
 use crate::inspect::browse::halt::ignore_early_stop;
 use crate::inspect::browse::history::HistoryReport;
 use crate::inspect::browse::open::BrowseSource;
@@ -154,7 +154,7 @@ impl BackupObjects {
         for (key, before) in before {
             let after = after.remove(&key).filter(|object| !object.is_terminating());
             let versions = || [Some(&before), after.as_ref()].into_iter().flatten();
-            if !versions().any(|object| selection.matches_labels(Some(object))) {
+            if !versions().any(|object| may_match(selection, object)) {
                 continue;
             }
             let concerns = after.as_ref().and_then(|after| revert.concerns(&before, after));

@@ -15,18 +15,21 @@ mod raw;
 pub(crate) mod read;
 mod report;
 mod text;
+mod verdict;
 pub(crate) mod write;
 
 use crate::inspect::browse::halt::ignore_early_stop;
 use crate::inspect::browse::objects::{self, KubernetesOptions};
 use crate::inspect::browse::open::{BrowseOptions, BrowseSource};
-
+use crate::inspect::browse::period::{ClusterPoints, PeriodEnd};
+use crate::inspect::browse::prefix::{self, Subject};
 pub(crate) use crate::inspect::browse::render::format_object_key;
 use crate::inspect::browse::selector::SelectorOptions;
 use crate::inspect::browse::suggest::SourceCommands;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::StorageOptions;
+use crate::runtime::text::name_some;
 use api::KubeClient;
 use clap::{Args, ValueEnum};
 use execute::PlanExecutor;
@@ -44,6 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use text::plan_text;
+pub(crate) use text::plan_title;
 
 /// Settings of [`run`].
 #[derive(Clone, Debug, Args)]
@@ -81,6 +85,9 @@ pub struct PutBackOptions {
     /// With --as raw, treat each given key as a prefix.
     #[arg(long)]
     pub prefix: bool,
+    /// With --as raw, also write the keys that have a lease. They become permanent.
+    #[arg(long)]
+    pub drop_leases: bool,
     /// Output format of the plan and the result.
     #[arg(
         short = 'w',
@@ -111,6 +118,18 @@ pub struct PutBackOptions {
 impl PutBackOptions {
     fn prints_json(&self) -> bool {
         self.format == PutBackFormat::Json
+    }
+
+    /// Builds the decoder for the cluster that `subject` means, and the options for suggested commands.
+    fn resolve(
+        &self,
+        context: &Context,
+        source: &BrowseSource,
+        subject: Subject<'_>,
+    ) -> Result<(Decoder, Self), Failure> {
+        let (decoder, kubernetes) =
+            self.kubernetes.resolve((context, &self.access), source, subject)?;
+        Ok((decoder, Self { kubernetes, ..self.clone() }))
     }
 
     fn commands(&self, context: &Context) -> SourceCommands {
@@ -172,6 +191,9 @@ pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
             .remedy("remove -w json to print manifests, or use --dry-run -w json for the plan"));
     }
     if options.way != PutBackMethod::Raw {
+        if options.drop_leases {
+            return Err(Failure::usage("--drop-leases works only with --as raw"));
+        }
         options.access.check_connect_flags(&[])?;
     }
     let source = options.access.open(context, &options.source, &options.store)?;
@@ -184,14 +206,15 @@ pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
     if options.way == PutBackMethod::Raw {
         return raw::run(context, options, &source, end.as_ref());
     }
-    let mut backup = BackupObjects::read(context, options, &source, end.as_ref())?;
-    backup.warn_if_terminating(context);
+    let (decoder, options) = options.resolve(context, &source, Subject::Objects)?;
+    let options = &options;
+    let mut backup = BackupObjects::read(context, options, (&source, &decoder), end.as_ref())?;
     if options.way == PutBackMethod::Manifest && backup.scope == RestoreScope::Durable {
         backup.objects.extend(std::mem::take(&mut backup.dependencies));
     }
     match options.way {
         PutBackMethod::Manifest => backup.print_manifests(context, options),
-        _ => backup.put_back(context, options, &exact_source(options, &source)),
+        _ => backup.put_back(context, options, &source),
     }
 }
 
@@ -203,6 +226,9 @@ fn exact_source(options: &PutBackOptions, source: &BrowseSource) -> String {
 
 /// The selected objects as stored in the backup.
 struct BackupObjects {
+    selection: Selection,
+    /// The reason why the backup may lack a part of what was selected.
+    doubt: Option<Failure>,
     resources: Vec<Resource>,
     objects: BTreeMap<ObjectKey, Object>,
     /// Namespaces and CRDs that the selected objects require.
@@ -241,12 +267,10 @@ impl BackupObjects {
     fn read(
         context: &Context,
         options: &PutBackOptions,
-        source: &BrowseSource,
-        end: Option<&BrowseSource>,
+        (source, decoder): (&BrowseSource, &Decoder),
+        end: Option<&PeriodEnd>,
     ) -> Result<Self, Failure> {
-        let Some(mut selection) =
-            build_selection(options, source, &options.kubernetes.decoder(source)?)?
-        else {
+        let Some(mut selection) = build_selection(options, source, decoder)? else {
             return Err(Failure::new(
                 Code::NotFound,
                 "the arguments do not match any Kubernetes resource type",
@@ -261,16 +285,26 @@ impl BackupObjects {
         let scope =
             if selection.targets.is_empty() { RestoreScope::Durable } else { RestoreScope::All };
         let (objects, dependencies, volumes, revert, left_out) = Default::default();
-        let mut backup =
-            Self { resources, objects, dependencies, volumes, scope, revert, left_out };
+        if end.is_some() && options.what.is_empty() && !options.filter.is_set() {
+            selection.namespaces = Namespaces::All;
+        }
+        let mut backup = Self {
+            selection: selection.clone(),
+            // A Kubernetes cluster is never idle, so such an archive lacks changes.
+            doubt: end.is_some_and(|end| end.is_early).then(period::ends_early),
+            resources,
+            objects,
+            dependencies,
+            volumes,
+            scope,
+            revert,
+            left_out,
+        };
         if let Some(end) = end {
-            if options.what.is_empty() && !options.filter.is_set() {
-                selection.namespaces = Namespaces::All;
-            }
-            backup.read_changed((context, options), [source, end], &selection)?;
+            backup.read_changed((context, options), [source, &end.source], &selection)?;
         } else {
             backup.objects = read_objects(context, source, &selection, &selection.key_filter())?;
-            backup.objects.retain(|_, object| selection.matches_labels(Some(object)));
+            backup.objects.retain(|_, object| may_match(&selection, object));
             let remedy = options.list_remedy(context);
             ensure_all_in_backup(&selection, backup.objects.keys(), &remedy)?;
             if backup.objects.is_empty() {
@@ -286,6 +320,7 @@ impl BackupObjects {
         let found = backup.read_cluster_scoped(context, source, &selection, &needed)?;
         (backup.volumes, backup.dependencies) =
             found.into_iter().partition(|(key, _)| key.resource == VOLUMES);
+        backup.doubt = backup.doubt.take().or_else(|| backup.terminating_namespace());
         Ok(backup)
     }
 
@@ -315,21 +350,59 @@ impl BackupObjects {
         )
     }
 
-    /// Warns if a namespace was already terminating at the restore point, because some of its
-    /// objects may be missing.
-    fn warn_if_terminating(&self, context: &Context) {
-        for (key, object) in self.objects.iter().chain(&self.dependencies) {
-            let began = object.value.pointer("/metadata/deletionTimestamp").and_then(Value::as_str);
-            if let Some(began) = began.filter(|_| object.kind == "Namespace") {
-                context.warn(format!(
-                    "at this restore point, {} was already being deleted (since {}), so \
-                     some of its objects may be missing; use an earlier restore point to restore \
-                     them",
-                    format_object_key(key),
-                    printable(began.as_bytes())
-                ));
-            }
+    /// The failure for a namespace that was already terminating at the restore point. Some of its
+    /// objects may be missing, unless the user has named them all.
+    fn terminating_namespace(&self) -> Option<Failure> {
+        let targets = &self.selection.targets;
+        if !targets.is_empty() && targets.iter().all(|target| target.name.is_some()) {
+            return None;
         }
+        let mut all = self.objects.iter().chain(&self.dependencies);
+        let (key, began) = all.find_map(|(key, object)| {
+            let began = object.value.pointer("/metadata/deletionTimestamp")?.as_str()?;
+            (object.kind == "Namespace").then_some((key, began))
+        })?;
+        let message = format!(
+            "some objects may be missing, because {} was already being deleted at this restore \
+             point (since {})",
+            format_object_key(key),
+            printable(began.as_bytes())
+        );
+        Some(Failure::new(Code::Failed, message).remedy("use a restore point before that time"))
+    }
+
+    fn item(&self, step: &ObjectStep, omissions: Vec<omissions::Omission>) -> Item {
+        let item = Item::new(format_object_key(&step.key), step.action.clone(), omissions);
+        Item { is_named: is_named(&self.selection, &step.key), ..item }
+    }
+
+    /// Refuses a prefix that the user has not given, if the API server may be that of another cluster
+    /// in the same etcd. Its kubeconfig is independent of the settings that chose the prefix.
+    fn ensure_meant(
+        &self,
+        (context, options): (&Context, &PutBackOptions),
+        source: &BrowseSource,
+        api: &KubeClient,
+    ) -> Result<(), Failure> {
+        if options.kubernetes.etcd_prefix.is_some() {
+            return Ok(());
+        }
+        let name = "kube-system".to_owned();
+        let key = ObjectKey { resource: "namespaces".into(), group: None, namespace: None, name };
+        let keys = BTreeSet::from([key.clone()]);
+        let stored = self.read_cluster_scoped(context, source, &self.selection, &keys)?;
+        let stored = stored.get(&key).and_then(Object::uid);
+        // The user may have no right to read that namespace.
+        let served = api.get(&key, "v1").ok().flatten();
+        if stored.is_some() && stored == served.as_ref().and_then(Object::uid) {
+            return Ok(());
+        }
+        // The API server's cluster may be younger than the restore point.
+        let PutBackOptions { access, store, .. } = options;
+        let latest = source
+            .archived()
+            .and_then(|point| ClusterPoints { context, access, store, point }.open("latest").ok());
+        prefix::ensure_single(&Vec::from_iter([source].into_iter().chain(&latest)))
     }
 
     fn request(&self) -> ObjectRestore<'_> {
@@ -344,15 +417,13 @@ impl BackupObjects {
 
     /// Prints the objects as portable manifests, without cluster-specific fields.
     fn print_manifests(&self, context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+        let mut hidden = Vec::new();
         let print = |step: ObjectStep| {
             if let ObjectAction::Skip(_) = step.action {
                 return Ok(());
             }
             if step.object.kind == "Secret" && !options.kubernetes.show_secrets {
-                context.warn(format!(
-                    "skipped the Secret \"{}\". To print Secrets, add --show-secrets",
-                    format_object_key(&step.key)
-                ));
+                hidden.push(format_object_key(&step.key));
                 return Ok(());
             }
             let mut value = step.object.value;
@@ -369,27 +440,34 @@ impl BackupObjects {
         let steps = self.request().plan(&BTreeMap::new());
 
         let item = |step: &ObjectStep| {
-            let omissions = omissions::of_manifest(step, &self.objects[&step.key]);
-            Item::new(format_object_key(&step.key), step.action.clone(), omissions)
+            self.item(step, omissions::of_manifest(step, &self.objects[&step.key]))
         };
-        let items: Vec<_> = steps.iter().map(item).collect();
-        let checked = ensure_none_skipped(&items);
+        let (items, doubt) = (steps.iter().map(item).collect(), self.doubt.clone());
+        let report = Report { context, options, target: String::new(), prefix: None, items, doubt };
         steps.into_iter().try_for_each(print)?;
-        Report { context, options, target: String::new(), items }.show_omissions();
-        checked
+        report.show_omissions();
+        report.verdict()?;
+        if hidden.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::refused(format!("these Secrets were not printed: {}", name_some(&hidden)))
+            .remedy("add --show-secrets to print them, or select only the other types")
+            .or_again_with(["--show-secrets"], "print the Secrets too"))
     }
 
     fn put_back(
         mut self,
         context: &Context,
         options: &PutBackOptions,
-        source: &str,
+        source: &BrowseSource,
     ) -> Result<(), Failure> {
         let api = KubeClient::connect(
             context,
             options.kubeconfig.as_deref(),
             options.context.as_deref(),
         )?;
+        self.ensure_meant((context, options), source, &api)?;
+        let source = &exact_source(options, source);
         let mut current = BTreeMap::new();
         for (key, object) in std::mem::take(&mut self.dependencies) {
             match api.get(&key, &object.api_version)? {
@@ -434,11 +512,12 @@ impl BackupObjects {
         if self.revert.is_some() {
             plan += "The status of objects is never reverted. Events and leases are reverted only if you select them.\n";
         }
-        let plan = format!("Plan for {}:\n{plan}", api.server);
+        let prefix = Some(self.selection.decoder.prefix());
+        let plan = plan_title(&api.server, prefix) + &plan;
         let item = |step: &ObjectStep| {
             let (stored, live) = (&self.objects[&step.key], current.get(&step.key));
             let omissions = omissions::of_step(step, stored, live);
-            let mut item = Item::new(format_object_key(&step.key), step.action.clone(), omissions);
+            let mut item = self.item(step, omissions);
             item.conflicts = step.conflicts.clone().unwrap_or_default();
             item.kept.clone_from(&step.kept);
             item.is_immutable = immutable.contains(&&step.key);
@@ -448,7 +527,8 @@ impl BackupObjects {
             Item::new(format_object_key(key), ObjectAction::Skip(*reason), Vec::new())
         };
         let items = steps.iter().map(item).chain(self.left_out.iter().map(skipped)).collect();
-        let mut report = Report { context, options, target: api.server.clone(), items };
+        let (target, doubt) = (api.server.clone(), self.doubt.clone());
+        let mut report = Report { context, options, target, prefix, items, doubt };
         report.show_plan(&plan)?;
         if options.dry_run {
             return report.finish(Ok(()));
@@ -461,11 +541,21 @@ impl BackupObjects {
             let executor = PlanExecutor::new(api, request, current);
             result = result.and_then(|()| executor.execute(&mut report, &steps, todo));
         }
-        report.finish(result.and_then(|()| ensure_none_skipped(&report.items)))
+        report.finish(result)
     }
 }
 
 const VOLUMES: &str = "persistentvolumes";
+
+/// Whether the user selected an object by its name.
+fn is_named(selection: &Selection, key: &ObjectKey) -> bool {
+    selection.targets.iter().any(|target| target.name.is_some() && target.matches(key))
+}
+
+/// Whether an object has the selected labels, or is a placeholder whose labels are unknown.
+fn may_match(selection: &Selection, object: &Object) -> bool {
+    selection.matches_labels(Some(object)) || (!object.is_whole && object.uid().is_none())
+}
 
 /// The volume that a claim is bound to.
 fn volume_of(claim: &Object) -> Option<ObjectKey> {
@@ -535,40 +625,4 @@ fn ensure_none_missing(missing: BTreeSet<String>, remedy: &Advice) -> Result<(),
     let missing: Vec<String> = missing.into_iter().collect();
     let what = format!("{} not found in the backup; nothing was restored", missing.join(", "));
     Err(Failure::new(Code::NotFound, what).remedy(remedy.clone()))
-}
-
-/// Fails if any object was skipped because it is undecodable or still being deleted, so that a
-/// partial restore is not reported as a success.
-fn ensure_none_skipped(items: &[Item]) -> Result<(), Failure> {
-    if items.iter().any(|item| item.action == ObjectAction::Skip(SkipReason::IsTerminating)) {
-        return Err(Failure::new(
-            Code::Transient,
-            "some objects were not restored, because they are still being deleted",
-        )
-        .remedy("run the command again after the deletion has finished"));
-    }
-    if let Some(item) =
-        items.iter().find(|it| it.action == ObjectAction::Skip(SkipReason::ApiVersion))
-    {
-        let message =
-            "some objects were not reverted, because their stored API version has changed";
-        return Err(Failure::new(Code::BadData, message).remedy(format!(
-            "remove --until, and select each object by name, such as `{}`. This also reverts all \
-             later changes to the object",
-            item.name
-        )));
-    }
-    let unread =
-        items.iter().filter(|item| item.action == ObjectAction::Skip(SkipReason::Unreadable));
-    match unread.count() {
-        0 => Ok(()),
-        count => {
-            let what =
-                format!("{count} of the objects cannot be decoded and could not be restored");
-            Err(Failure::new(Code::BadData, what).remedy(
-                "pass --encryption-config if the objects are encrypted at rest, or use --as raw \
-                 to write their original bytes",
-            ))
-        }
-    }
 }

@@ -2,7 +2,7 @@
 
 use super::PutBackOptions;
 use crate::inspect::browse::open::BrowseSource;
-use crate::inspect::browse::period::ClusterPoints;
+use crate::inspect::browse::period::{ClusterPoints, PeriodEnd};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::time::format_time;
@@ -14,7 +14,7 @@ pub(super) fn open_end(
     context: &Context,
     options: &PutBackOptions,
     start: &BrowseSource,
-) -> Result<Option<BrowseSource>, Failure> {
+) -> Result<Option<PeriodEnd>, Failure> {
     let Some(until) = &options.until else { return Ok(None) };
     let context = &context.without_repeats();
     let point = start.archived().ok_or_else(|| {
@@ -27,7 +27,7 @@ pub(super) fn open_end(
     let is_later = |end: &ArchivePoint| {
         end.entry.header.facts.cluster == cluster && end.revision() > point.revision()
     };
-    if !end.archived().is_some_and(is_later) {
+    if !end.source.archived().is_some_and(is_later) {
         return Err(Failure::usage(format!(
             "--until must be later than the restore point, which is revision {} ({})",
             point.revision(),
@@ -38,6 +38,15 @@ pub(super) fn open_end(
         ));
     }
     Ok(Some(end))
+}
+
+/// The failure of a revert whose period ends after the archive.
+pub(super) fn ends_early() -> Failure {
+    let message = "the revert may be incomplete, because the archive ends before --until";
+    Failure::new(Code::Failed, message).remedy(
+        "start continuous backup (`rekindle agent`), and then run this command again. To revert \
+         only what the archive has, use `--until latest`",
+    )
 }
 
 pub(super) fn nothing_changed() -> Failure {

@@ -4,25 +4,29 @@ use super::addresses::ensure_reserved;
 use super::omissions::{LEASE, REVISIONS};
 use super::read::sample_cluster;
 use super::report::{Item, Outcome, Report};
-use super::text::skipped_text;
+use super::text::{plan_title, skipped_text};
 use super::write::{KeyWrite, WriteResult, write_keys};
 use super::{
     PutBackOptions, build_selection, ensure_all_in_backup, ensure_none_missing, format_object_key,
-    period,
+    is_named, period,
 };
 use crate::inspect::browse::halt::{Halt, ignore_early_stop};
 use crate::inspect::browse::live::LiveCluster;
+use crate::inspect::browse::objects::names_built_in_types;
 use crate::inspect::browse::open::{BrowseSource, RecordVisitor};
+use crate::inspect::browse::period::PeriodEnd;
+use crate::inspect::browse::prefix::Subject;
 use crate::inspect::browse::typed_key::TypedKey;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text::{count, name_some};
+use crate::source::at_rest::is_kms;
 use rekindle_browse::undo::{ClusterState, KeyState, UndoSkip, containers_of, is_container};
 use rekindle_browse::{
     Entry, KeyFilter, Keyspace, Namespaces, ObjectAction, RestoreScope, Selection, SkipReason,
     printable, skip_reason,
 };
-use rekindle_k8s::{Decoder, encryption_key_of};
+use rekindle_k8s::{Decoder, Keys, encryption_key_of};
 use rekindle_os::advice;
 use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::exit::Code;
@@ -30,25 +34,43 @@ use std::collections::{BTreeMap, BTreeSet};
 
 type Entries = BTreeMap<Box<[u8]>, Entry>;
 
-fn item_of(write: &KeyWrite<'_>) -> Item {
+/// The selected keys of the backup.
+struct Backup {
+    /// The options, with which a suggested command selects the same Kubernetes cluster.
+    options: PutBackOptions,
+    decoder: Decoder,
+    entries: Entries,
+    /// A filter that includes the keys.
+    key_filter: KeyFilter,
+    /// The selection, if the arguments are objects.
+    selection: Option<Selection>,
+    /// The objects that the selection leaves out.
+    skipped: Vec<Item>,
+}
+
+fn item_of(write: &KeyWrite<'_>, current: &Entries) -> Item {
     let action = match write.mod_revision {
         0 => ObjectAction::Create,
         _ => ObjectAction::Update(Vec::new()),
     };
-    let lease = (write.state.entry.lease != 0).then_some(LEASE);
+    let lease = has_lease(write.state, current).then_some(LEASE);
     Item::new(printable(&write.state.key), action, lease.into_iter().chain([REVISIONS]).collect())
+}
+
+/// Whether a key has a lease in the backup or in the cluster. A write would make it permanent.
+fn has_lease(state: &KeyState, current: &Entries) -> bool {
+    state.entry.lease != 0 || current.get(&state.key).is_some_and(|live| live.lease != 0)
 }
 
 pub(super) fn run(
     context: &Context,
     options: &PutBackOptions,
     source: &BrowseSource,
-    end: Option<&BrowseSource>,
+    end: Option<&PeriodEnd>,
 ) -> Result<(), Failure> {
-    let mut skipped = Vec::new();
-    let decoder = options.kubernetes.decoder(source)?;
-    let (mut backup, key_filter) =
-        read_selected(context, options, (source, &decoder), &mut skipped)?;
+    let Backup { options, decoder, entries: mut backup, key_filter, selection, mut skipped } =
+        read_selected(context, options, source)?;
+    let options = &options;
     if backup.is_empty() {
         return Err(Failure::new(Code::NotFound, "no matching keys found in the backup").remedy(
             options.list_remedy(context).then(", or add --prefix to match keys by prefix"),
@@ -58,57 +80,75 @@ pub(super) fn run(
     let mut left: BTreeMap<SkipReason, Vec<String>> = BTreeMap::new();
     let mut after = None;
     if let Some(end) = end {
+        let is_in_range = |key: &[u8]| key_filter.matches(key) && !decoder.is_foreign(key);
         let is_selected =
-            |key: &[u8]| backup.contains_key(key) || (options.prefix && key_filter.matches(key));
-        let changed =
-            collect_entries(&key_filter, is_selected, |each| end.for_each(&key_filter, each))?;
+            |key: &[u8]| backup.contains_key(key) || (options.prefix && is_in_range(key));
+        let read = |each: &mut RecordVisitor<'_>| end.source.for_each(&key_filter, each);
+        let changed = collect_entries(&key_filter, is_selected, read)?;
         for key in changed.keys().filter(|key| !backup.contains_key(*key)) {
             left.entry(SkipReason::Created).or_default().push(printable(key));
         }
-        backup.retain(|key, entry| value_of(&changed, key) != entry.value.as_deref());
-        if backup.is_empty() && left.is_empty() {
+        let is_changed =
+            |key: &[u8], entry: &Entry| value_of(&changed, key) != entry.value.as_deref();
+        if left.is_empty() && !backup.iter().any(|(key, entry)| is_changed(key, entry)) {
             return Err(period::nothing_changed());
         }
+        // A key that has changed since the archive's end may have changed in the period.
+        backup.retain(|key, entry| end.is_early || is_changed(key, entry));
         after = Some(changed);
     }
     let states = backup.into_iter().map(|(key, entry)| KeyState::new(&decoder, &key, entry));
     let (terminating, backup): (Vec<_>, Vec<_>) = states.partition(KeyState::is_terminating);
     let current = read_current(&live, &decoder, backup.iter().chain(&terminating))?;
     ensure_containers_stay(&decoder, (&backup, &terminating), &current)?;
-    let (steps, conflicts): (Vec<_>, Vec<_>) =
-        plan_writes(&backup, &current).into_iter().partition(|write| {
-            let key = &write.state.key;
-            after.as_ref().is_none_or(|after| value_of(after, key) == value_of(&current, key))
-        });
-    let terminating = terminating.iter().map(|state| (SkipReason::WasTerminating, state));
-    for (reason, state) in
-        terminating.chain(conflicts.iter().map(|it| (SkipReason::ChangedLater, it.state)))
-    {
+    let (mut steps, mut doubt) = (plan_writes(&backup, &current), None);
+    steps.retain(|KeyWrite { state, .. }| {
+        let at_end = after.as_ref().map(|after| value_of(after, &state.key));
+        let reason = match at_end {
+            _ if has_lease(state, &current) && !options.drop_leases => SkipReason::Lease,
+            Some(value) if value == Some(state.value()) => {
+                doubt = Some(period::ends_early());
+                return false;
+            }
+            Some(value) if value != value_of(&current, &state.key) => SkipReason::ChangedLater,
+            _ => return true,
+        };
         left.entry(reason).or_default().push(printable(&state.key));
+        false
+    });
+    let mut named = BTreeSet::new();
+    for state in &terminating {
+        left.entry(SkipReason::WasTerminating).or_default().push(printable(&state.key));
+        let object = selection.as_ref().zip(state.name.as_ref());
+        if end.is_none() && object.map_or(!options.prefix, |(all, name)| is_named(all, name)) {
+            named.insert(printable(&state.key));
+        }
+    }
+    for (reason, names) in &left {
+        skipped.extend(names.iter().map(|name| Item {
+            is_named: named.contains(name),
+            ..Item::new(name.clone(), ObjectAction::Skip(*reason), Vec::new())
+        }));
     }
     let target = live.endpoint();
-    let mut plan = format!("Plan for {target}:\n");
-    for (reason, names) in &left {
-        skipped.extend(
-            names.iter().map(|it| Item::new(it.clone(), ObjectAction::Skip(*reason), Vec::new())),
-        );
-    }
-    plan += &skipped_text(&left);
+    let has_objects = backup.iter().chain(&terminating).any(|state| state.name.is_some());
+    let prefix = has_objects.then(|| decoder.prefix());
+    let mut plan = plan_title(&target, prefix) + &skipped_text(&left);
     for step in &steps {
         let (message, name) =
             (if step.mod_revision == 0 { "create" } else { "update" }, printable(&step.state.key));
-        let lease = if step.state.entry.lease == 0 {
-            ""
+        let lease = if has_lease(step.state, &current) {
+            " (without its lease, so the key will not expire)"
         } else {
-            " (without its original lease, so the key will not expire)"
+            ""
         };
         plan += &format!("  {message}  {name}{lease}\n");
     }
     if steps.is_empty() {
         plan += "nothing to restore\n";
     }
-    let items = steps.iter().map(item_of).chain(skipped).collect();
-    let mut report = Report { context, options, target, items };
+    let items = steps.iter().map(|step| item_of(step, &current)).chain(skipped).collect();
+    let mut report = Report { context, options, target, prefix, items, doubt };
     report.show_plan(&plan)?;
     if steps.is_empty() {
         return report.finish(Ok(()));
@@ -118,7 +158,7 @@ pub(super) fn run(
             "--as raw bypasses the Kubernetes API, so the objects are not validated. If an object's owner now has a new UID, Kubernetes may delete the object",
         );
     }
-    warn_of_encryption_keys(context, options, (&live, &decoder), &steps)?;
+    check_encryption_keys(context, options, (&live, &decoder), &steps)?;
     let mut result = Ok(());
     if !options.dry_run {
         if !options.yes {
@@ -133,8 +173,9 @@ fn value_of<'a>(entries: &'a Entries, key: &[u8]) -> Option<&'a [u8]> {
     entries.get(key)?.value.as_deref()
 }
 
-/// Warns of values whose encryption key the API server may have lost.
-fn warn_of_encryption_keys(
+/// Refuses the values whose encryption key the API server has lost. Without its configuration, and with
+/// KMS, that cannot be known, so the user is warned.
+fn check_encryption_keys(
     context: &Context,
     options: &PutBackOptions,
     (live, decoder): (&LiveCluster, &Decoder),
@@ -142,12 +183,28 @@ fn warn_of_encryption_keys(
 ) -> Result<(), Failure> {
     let encrypted =
         || steps.iter().map(|it| it.state).filter(|it| encryption_key_of(it.value()).is_some());
-    let present = Decoder::new(decoder.prefix()).with_keys(options.kubernetes.present_keys()?);
-    let mut cluster = ClusterState::new(present, Vec::new());
+    let present = options.kubernetes.present_keys()?;
+    let is_known = !Keys::default().has_all(&present);
+    let mut cluster = ClusterState::new(decoder.clone().with_keys(present), Vec::new());
     sample_cluster((live, decoder), &mut cluster, encrypted())?;
     let doubtful =
         encrypted().filter(|it| cluster.format_fault(it, None) == Some(UndoSkip::EncryptionKey));
-    let names: Vec<_> = doubtful.map(|state| printable(&state.key)).collect();
+    let is_lost = |state: &&KeyState| {
+        is_known && encryption_key_of(state.value()).is_some_and(|key| !is_kms(&key))
+    };
+    let name = |state: &KeyState| printable(&state.key);
+    let lost = Vec::from_iter(doubtful.clone().filter(is_lost).map(name));
+    if !lost.is_empty() {
+        return Err(Failure::refused(format!(
+            "the API server cannot decrypt {}. Every request that lists this resource type would fail",
+            name_some(&lost)
+        ))
+        .remedy(
+            "add the old key to the API server's EncryptionConfiguration, and run the command \
+             again. Or remove --as raw, so that the API server encrypts the objects again",
+        ));
+    }
+    let names = Vec::from_iter(doubtful.map(name));
     if !names.is_empty() {
         context.warn(format!(
             "no existing object uses the encryption key of {}. If the API server has lost that \
@@ -158,14 +215,12 @@ fn warn_of_encryption_keys(
     Ok(())
 }
 
-/// Returns the selected keys from the backup, and a filter that includes them. Adds the objects that
-/// are left out to `skipped`.
+/// Reads the selected keys from the backup.
 fn read_selected(
     context: &Context,
     options: &PutBackOptions,
-    (source, decoder): (&BrowseSource, &Decoder),
-    skipped: &mut Vec<Item>,
-) -> Result<(Entries, KeyFilter), Failure> {
+    source: &BrowseSource,
+) -> Result<Backup, Failure> {
     let filter = if options.prefix { KeyFilter::prefix } else { KeyFilter::single };
     let typed = options.what.iter().map(|key| TypedKey::new(key).resolve(&[source], filter));
     let typed: BTreeSet<_> = typed.collect::<Result<_, _>>()?;
@@ -180,30 +235,50 @@ fn read_selected(
         return Err(Failure::usage("an empty prefix is not allowed, because it matches every key")
             .remedy("use `rekindle recover` or `rekindle restore` to restore a whole cluster"));
     }
-    if !are_keys && let Some(selection) = build_selection(options, source, decoder)? {
-        let objects = read_object_keys(context, options, source, &selection, skipped)?;
-        // An argument that matches no object may be a key that looks like one, such as job/42.
-        if !objects.is_empty() || options.filter.is_set() {
-            return Ok((objects, selection.key_filter()));
-        }
-    }
     let key_filter = match options.prefix {
         true => KeyFilter::Prefixes(typed.iter().cloned().collect()),
         false => KeyFilter::Keys(typed.clone()),
     };
-    let backup = collect_entries(&key_filter, |_| true, |each| source.for_each(&key_filter, each))?;
-    let exists = |typed: &Vec<u8>| match options.prefix {
-        true => backup.keys().any(|key| key.starts_with(typed)),
-        false => backup.contains_key(typed.as_slice()),
+    let is_built_in = names_built_in_types(&options.what);
+    let may_be_objects = !are_keys && (is_built_in.is_some() || options.what.is_empty());
+    let read_objects = || {
+        let (decoder, options) = options.resolve(context, source, Subject::Objects)?;
+        let Some(selection) = build_selection(&options, source, &decoder)? else { return Ok(None) };
+        let mut skipped = Vec::new();
+        let entries = read_object_keys(context, &options, source, &selection, &mut skipped)?;
+        let (key_filter, selection) = (selection.key_filter(), Some(selection));
+        let backup = Backup { options, decoder, entries, key_filter, selection, skipped };
+        Ok::<_, Failure>(
+            Some(backup).filter(|it| !it.entries.is_empty() || it.options.filter.is_set()),
+        )
     };
-    if !backup.is_empty() {
+    // An argument that matches no object may be a key that looks like one, such as job/42.
+    let are_objects_first =
+        may_be_objects && (options.filter.is_set() || is_built_in == Some(true));
+    if are_objects_first && let Some(backup) = read_objects()? {
+        return Ok(backup);
+    }
+    let (decoder, resolved) = options.resolve(context, source, Subject::Keys(&key_filter))?;
+    let is_own = |key: &[u8]| !decoder.is_foreign(key);
+    let entries = collect_entries(&key_filter, is_own, |each| source.for_each(&key_filter, each))?;
+    let exists = |typed: &Vec<u8>| match options.prefix {
+        true => entries.keys().any(|key| key.starts_with(typed)),
+        false => entries.contains_key(typed.as_slice()),
+    };
+    if !entries.is_empty() {
         let missing = typed.iter().filter(|typed| !exists(typed));
         ensure_none_missing(
             missing.map(|typed| printable(typed)).collect(),
             &options.list_remedy(context),
         )?;
+    } else if may_be_objects
+        && !are_objects_first
+        && let Some(backup) = read_objects()?
+    {
+        return Ok(backup);
     }
-    Ok((backup, key_filter))
+    let (selection, skipped) = (None, Vec::new());
+    Ok(Backup { options: resolved, decoder, entries, key_filter, selection, skipped })
 }
 
 /// Reads the current state of the given keys, and of the namespaces that they are in.
@@ -282,7 +357,9 @@ fn read_object_keys(
         let why = why.and_then(|object| skip_reason(object, RestoreScope::Durable));
         let why = why.filter(|reason| *reason != SkipReason::Unreadable);
         let is_selected = selection.matches_labels(object.as_ref());
-        if let Some(reason) = why.filter(|_| is_selected) {
+        let has_unknown_labels = !is_selected && object.is_none();
+        let unreadable = has_unknown_labels.then_some(SkipReason::Unreadable);
+        if let Some(reason) = why.filter(|_| is_selected).or(unreadable) {
             skipped.push(Item::new(printable(key), ObjectAction::Skip(reason), Vec::new()));
             left.entry(reason).or_default().push(format_object_key(&named));
         }
@@ -338,9 +415,7 @@ fn apply_writes(
     })?;
     let done = steps.len() - changed.len() - taken.len();
     context.info(format!("restored {done} of {}", count(steps.len(), "key")));
-    if let Some(unchecked) = ensure_reserved(context, cluster, &services)? {
-        context.warn(unchecked);
-    }
+    let reserved = ensure_reserved(context, cluster, &services);
     if !taken.is_empty() {
         let message = format!(
             "these keys were not restored, because another object has their IP address or node port: {}",
@@ -351,7 +426,7 @@ fn apply_writes(
         ));
     }
     if changed.is_empty() {
-        return Ok(());
+        return reserved;
     }
     let message = format!(
         "these keys were not restored, because they were modified after the plan was created:\n  \

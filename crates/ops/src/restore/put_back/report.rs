@@ -1,7 +1,9 @@
 //! The plan and result of `put-back`, for each object or key. It holds names, never values.
 
 use super::omissions::Omission;
+use super::verdict;
 use super::{PutBackMethod, PutBackOptions};
+use crate::inspect::browse::prefix;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text::name_some;
@@ -31,6 +33,8 @@ pub(super) struct Item {
     pub kept: Vec<KeptField>,
     /// Whether the update changes an immutable field.
     pub is_immutable: bool,
+    /// Whether the user selected this object or key by its name.
+    pub is_named: bool,
     /// `None` if nothing is to be written.
     pub outcome: Option<Outcome>,
 }
@@ -45,6 +49,7 @@ impl Item {
             conflicts: Vec::new(),
             kept: Vec::new(),
             is_immutable: false,
+            is_named: false,
             outcome: is_write.then_some(Outcome::Planned),
         }
     }
@@ -101,6 +106,7 @@ fn reason_id(reason: SkipReason) -> &'static str {
         SkipReason::Created => "created",
         SkipReason::Deleted => "deleted",
         SkipReason::ChangedLater => "changedLater",
+        SkipReason::Lease => "lease",
     }
 }
 
@@ -110,7 +116,11 @@ pub(super) struct Report<'a> {
     pub options: &'a PutBackOptions,
     /// The API server or etcd endpoint that is written to.
     pub target: String,
+    /// The key prefix of the Kubernetes objects in the backup, if there are any.
+    pub prefix: Option<&'a str>,
     pub items: Vec<Item>,
+    /// The reason why the backup may lack a part of what was selected.
+    pub doubt: Option<Failure>,
 }
 
 impl Report<'_> {
@@ -157,7 +167,12 @@ impl Report<'_> {
         }
     }
 
-    /// Prints the result, also of a run that failed, and returns `result`.
+    /// Fails unless every selected object or key has the requested state, or is not meant to.
+    pub(super) fn verdict(&self) -> Result<(), Failure> {
+        verdict::of_items(&self.items).or_else(|| self.doubt.clone()).map_or(Ok(()), Err)
+    }
+
+    /// Prints the result, also of a run that failed, and returns the command's status.
     pub(super) fn finish(&self, result: Result<(), Failure>) -> Result<(), Failure> {
         let is_restored = |item: &Item| item.outcome == Some(Outcome::Restored);
         let lost: Vec<_> = self.omissions(is_restored).keys().map(|it| it.name).collect();
@@ -172,18 +187,8 @@ impl Report<'_> {
                 lost.join(", ")
             ));
         }
-        let is_kept = |item: &&Item| {
-            !item.conflicts.is_empty()
-                || item.action == ObjectAction::Skip(SkipReason::ChangedLater)
-        };
-        let kept: Vec<_> = self.items.iter().filter(is_kept).map(|item| &item.name).collect();
-        if !kept.is_empty() && !self.options.dry_run {
-            self.context.warn(format!(
-                "{}: at least one change was not reverted, because of a conflict. The plan lists \
-                 the conflicts",
-                name_some(&kept)
-            ));
-        }
+        let result =
+            if self.options.dry_run { result } else { result.and_then(|()| self.verdict()) };
         if !self.options.prints_json() {
             return result;
         }
@@ -194,6 +199,7 @@ impl Report<'_> {
         let json = json!({
             "method": if self.options.way == PutBackMethod::Raw { "raw" } else { "api" },
             "target": self.target,
+            "etcdPrefix": self.prefix.map(prefix::display),
             "dryRun": self.options.dry_run,
             "planned": self.items.iter().filter(|item| item.outcome.is_some()).count(),
             "restored": self.items.iter().filter(|item| is_restored(item)).count(),

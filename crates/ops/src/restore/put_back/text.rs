@@ -1,6 +1,7 @@
 //! The plan of `put-back` as text.
 
 use super::format_object_key;
+use crate::inspect::browse::prefix;
 use crate::inspect::browse::render::format_change;
 use crate::runtime::text::{group_digits, name_some};
 use rekindle_browse::{
@@ -11,6 +12,12 @@ use std::collections::BTreeMap;
 
 /// Maximum number of lines for the fields that are left to their managers.
 const KEPT_SHOWN_MAX: usize = 20;
+
+/// The first line of a plan. `prefix` is the key prefix of its Kubernetes objects, if it has any.
+pub(crate) fn plan_title(target: &str, prefix: Option<&str>) -> String {
+    let prefix = prefix.map(|it| format!(" (Kubernetes key prefix {})", prefix::display(it)));
+    format!("Plan for {target}{}:\n", prefix.unwrap_or_default())
+}
 
 /// Returns the number of objects to write, and the plan as text.
 pub(super) fn plan_text(
@@ -143,5 +150,8 @@ fn describe_reason(reason: SkipReason) -> &'static str {
             "these were deleted, and --manager cannot select a deletion; restore them with `rekindle undo`"
         }
         SkipReason::ChangedLater => "conflict: changed again or deleted after --until",
+        SkipReason::Lease => {
+            "keys with a lease are temporary; to write them as permanent keys, add --drop-leases"
+        }
     }
 }

@@ -4,7 +4,6 @@
 //! (`absentOwnerCache` in `pkg/controller/garbagecollector`). The cache keeps the 500 newest entries. The
 //! collector deletes a Lease whose owners are all missing only after it has cached each of them.
 
-use super::search::SYSTEM_NAMESPACE;
 use crate::inspect::browse::live::LiveCluster;
 use crate::restore::put_back::api::{KubeClient, WriteOutcome};
 use crate::restore::put_back::read::read_states;
@@ -13,7 +12,7 @@ use crate::runtime::error::Failure;
 use rekindle_browse::KeyFilter;
 use rekindle_browse::undo::KeyState;
 use rekindle_client::{Compare, CompareIs, Op, Put, Txn};
-use rekindle_k8s::{Decoder, encryption_key_of};
+use rekindle_k8s::{Decoder, SYSTEM_NAMESPACE, encryption_key_of};
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

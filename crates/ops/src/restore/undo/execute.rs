@@ -5,14 +5,13 @@ use super::collector::Collector;
 use super::report::Report;
 use super::search::Found;
 use crate::inspect::browse::live::LiveCluster;
-use crate::restore::put_back::addresses::ensure_reserved;
 use crate::restore::put_back::read::{read_states, sample_cluster};
 use crate::restore::put_back::write::{KeyWrite, WriteResult, write_keys};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use rekindle_browse::KeyFilter;
 use rekindle_browse::undo::{
-    ClusterState, DeletedKey, KeyState, UndoAction, UndoSkip, UndoStep, is_container, plan_undo,
+    ClusterState, DeletedKey, UndoAction, UndoSkip, UndoStep, is_container, plan_undo,
 };
 use rekindle_k8s::Decoder;
 use rekindle_protocol::exit::Code;
@@ -171,20 +170,6 @@ impl<'a> Undo<'a> {
             report.record_final_state(step, is_missing(step));
         }
         Ok(())
-    }
-
-    /// Fails unless each of `services` is known to have its IP addresses and node ports to itself.
-    pub(super) fn ensure_addresses(&self, services: &[&KeyState]) -> Result<(), Failure> {
-        let Some(unchecked) = ensure_reserved(self.context, (self.live, self.decoder), services)?
-        else {
-            return Ok(());
-        };
-        Err(Failure::new(Code::Failed, unchecked).remedy(
-            "check the Services for duplicate addresses. The Services already exist in the \
-             cluster:\n  - If the API server encrypts with a local key, run the command again \
-             with --encryption-config FILE.\n  - If it uses a KMS provider, check with `kubectl \
-             get services -A` that no two Services have the same IP address or node port.",
-        ))
     }
 }
 

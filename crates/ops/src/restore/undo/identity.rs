@@ -1,6 +1,6 @@
 //! Checks that an archive belongs to the running cluster.
 
-use super::search::{Found, SYSTEM_NAMESPACE};
+use super::search::Found;
 use super::{UndoOptions, archive_point};
 use crate::inspect::browse::halt::{Halt, ignore_early_stop};
 use crate::inspect::browse::live::LiveCluster;
@@ -11,7 +11,7 @@ use crate::runtime::error::Failure;
 use rekindle_browse::undo::KeyState;
 use rekindle_browse::{Entry, KeyFilter, Keyspace};
 use rekindle_etcd::Revision;
-use rekindle_k8s::Decoder;
+use rekindle_k8s::{Decoder, SYSTEM_NAMESPACE};
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
 

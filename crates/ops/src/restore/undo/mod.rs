@@ -11,9 +11,11 @@ mod text;
 use crate::inspect::browse::live::LiveCluster;
 use crate::inspect::browse::objects::KubernetesOptions;
 use crate::inspect::browse::open::{BrowseOptions, BrowseSource, FLUSH_TIMEOUT};
+use crate::inspect::browse::prefix::Subject;
 use crate::inspect::browse::suggest::SourceCommands;
 use crate::inspect::browse::typed_key::TypedKey;
 use crate::restore::put_back::PutBackFormat;
+use crate::restore::put_back::addresses::ensure_reserved;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::StorageOptions;
@@ -21,6 +23,7 @@ use crate::runtime::time::{format_time, now, parse_time};
 use crate::source::ArchivePoint;
 use clap::Args;
 use execute::Undo;
+use rekindle_browse::KeyFilter;
 use rekindle_browse::undo::{PAUSE_MS, Period};
 use rekindle_k8s::Decoder;
 use rekindle_os::command::ShellCommand;
@@ -123,6 +126,28 @@ impl UndoOptions {
         Ok(Period { since, until, has_whole_bursts: self.whole_burst })
     }
 
+    /// Builds the decoder for the cluster that the selection means, and the options for suggested commands.
+    fn resolve(
+        &self,
+        context: &Context,
+        source: &BrowseSource,
+        period: Period,
+    ) -> Result<(Decoder, Self), Failure> {
+        let keys = KeyFilter::prefix(self.key_prefix());
+        let since = period.since.filter(|_| self.whole_burst && !self.has_selection());
+        let deleted = || {
+            search::deleted_between(archive_point(source)?, since.unwrap_or_default(), period.until)
+        };
+        let subject = match (&self.prefix, since) {
+            (Some(_), _) => Subject::Keys(&keys),
+            (None, Some(_)) => Subject::Incident(&deleted),
+            (None, None) => Subject::Objects,
+        };
+        let (decoder, kubernetes) =
+            self.kubernetes.resolve((context, &self.access), source, subject)?;
+        Ok((decoder, Self { kubernetes, ..self.clone() }))
+    }
+
     /// Adds the flags with which a suggested command reads the same archive.
     fn with_decoding(&self, context: &Context, command: ShellCommand) -> ShellCommand {
         let (source, store) = (self.source.clone(), self.store.clone());
@@ -186,7 +211,7 @@ fn open_current(
                 point.revision(),
                 format_time(point.time())
             );
-            if options.yes && !options.dry_run && (options.until.is_none() || options.whole_burst) {
+            if options.yes && !options.dry_run {
                 return Err(Failure::refused(message).remedy(
                     "choose one:\n  - To continue anyway, run the command without --yes, check \
                      the plan, and confirm it.\n  - To include the newest deletions, start \
@@ -206,20 +231,20 @@ fn open_current(
 fn find(
     context: &Context,
     options: &UndoOptions,
-) -> Result<(Found, LiveCluster, Decoder), Failure> {
+) -> Result<(Found, LiveCluster, Decoder, UndoOptions), Failure> {
     let (period, deadline) = (options.period()?, Instant::now() + BURST_TIMEOUT);
     let awaits_end = options.whole_burst && !options.dry_run && !options.has_fixed_end();
     loop {
         let began = now();
         let (source, live) = open_current(context, options, period.until)?;
-        let decoder = options.kubernetes.decoder(&source)?;
-        let mut search = Search::new(context, options, &source, &decoder)?;
+        let (decoder, resolved) = options.resolve(context, &source, period)?;
+        let mut search = Search::new(context, &resolved, &source, &decoder)?;
         let incident = search.select(period)?;
         let is_under_way = awaits_end && began.0.saturating_sub(incident.span().1) <= PAUSE_MS;
         if !is_under_way || Instant::now() >= deadline {
             let found = Found { is_under_way, ..search.finish(incident, period)? };
             identity::ensure_same_cluster(options, &source, (&live, &decoder), &found)?;
-            return Ok((found, live, decoder));
+            return Ok((found, live, decoder, resolved));
         }
         context.info("the last deletion was only seconds ago; waiting until the deletions stop");
         context.calls()?.sleep(Duration::from_millis(PAUSE_MS.unsigned_abs()))?;
@@ -229,11 +254,12 @@ fn find(
 /// Finds the selected deletions, prints the plan, and undoes them after confirmation.
 pub fn run(context: &Context, options: &UndoOptions) -> Result<(), Failure> {
     options.check()?;
-    let (found, live, decoder) = find(&context.without_repeats(), options)?;
-    let present = Decoder::new(decoder.prefix()).with_keys(options.kubernetes.present_keys()?);
+    let (found, live, decoder, options) = find(&context.without_repeats(), options)?;
+    let options = &options;
+    let present = decoder.clone().with_keys(options.kubernetes.present_keys()?);
     let undo = Undo { context, options, live: &live, decoder: &decoder, present, found: &found };
     let steps = undo.plan()?;
-    let mut report = Report::new(context, options, live.endpoint(), &found);
+    let mut report = Report::new(context, options, (live.endpoint(), decoder.prefix()), &found);
     report.add(&steps, true);
     report.add(&undo.plan_rest()?, false);
     report.show_plan()?;
@@ -246,5 +272,5 @@ pub fn run(context: &Context, options: &UndoOptions) -> Result<(), Failure> {
     }
     let services = if options.dry_run { Vec::new() } else { report.existing_services() };
     report.finish(result)?;
-    undo.ensure_addresses(&services)
+    ensure_reserved(context, (&live, &decoder), &services)
 }

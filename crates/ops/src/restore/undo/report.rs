@@ -4,6 +4,8 @@
 use super::UndoOptions;
 use super::routine::Routine;
 use super::search::Found;
+use crate::inspect::browse::history::format_gap;
+use crate::inspect::browse::prefix;
 use crate::restore::put_back::{PutBackFormat, format_object_key};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
@@ -17,7 +19,7 @@ use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -140,6 +142,8 @@ pub(super) struct Report<'a> {
     pub context: &'a Context,
     pub options: &'a UndoOptions,
     pub target: String,
+    /// The key prefix of the Kubernetes cluster.
+    prefix: &'a str,
     pub found: &'a Found,
     items: BTreeMap<&'a [u8], Item<'a>>,
     /// Whether the writes are over, so that a planned one has not happened.
@@ -150,10 +154,10 @@ impl<'a> Report<'a> {
     pub(super) fn new(
         context: &'a Context,
         options: &'a UndoOptions,
-        target: String,
+        (target, prefix): (String, &'a str),
         found: &'a Found,
     ) -> Self {
-        Self { context, options, target, found, items: BTreeMap::new(), is_finished: false }
+        Self { context, options, target, prefix, found, items: BTreeMap::new(), is_finished: false }
     }
 
     pub(super) fn add(&mut self, steps: &[UndoStep<'a>], is_selected: bool) {
@@ -211,6 +215,11 @@ impl<'a> Report<'a> {
 
     pub(super) fn has_objects(&self) -> bool {
         self.items.values().any(|item| item.step.state().name.is_some())
+    }
+
+    /// The key prefix of the Kubernetes objects, if there are any.
+    pub(super) fn etcd_prefix(&self) -> Option<&str> {
+        self.has_objects().then_some(self.prefix)
     }
 
     pub(super) fn record_write(&mut self, key: &[u8], is_written: bool) {
@@ -345,6 +354,33 @@ impl<'a> Report<'a> {
                  server, with new UIDs",
             ));
         }
+        if let Some(names) = sample(self.with_share(Share::NameReused).filter(|it| it.is_selected))
+        {
+            let message =
+                format!("these were not restored, because their names are in use again: {names}");
+            return Err(Failure::new(Code::Failed, message).remedy(
+                "check whether the new ones have what you need. To replace their contents, use \
+                 `rekindle put-back` with a restore point before the deletion",
+            ));
+        }
+        let selected = BTreeSet::from_iter(self.found.incident.selected.iter().map(|it| &it.key));
+        let unknown = self.found.without_version.iter().filter(|it| selected.contains(&it.key));
+        let unknown = Vec::from_iter(unknown.map(|it| display_name(&it.key, it.name.as_ref())));
+        if !unknown.is_empty() {
+            let message = format!(
+                "these were not restored, because the archive has no version from before their deletion: {}",
+                name_some(&unknown)
+            );
+            return Err(Failure::new(Code::Failed, message)
+                .remedy("restore them from an older backup with `rekindle put-back`"));
+        }
+        if let Some(gap) = self.found.gaps.first() {
+            let message = format!("the deletion may not be fully undone: {}", format_gap(gap));
+            return Err(Failure::new(Code::Failed, message).remedy(
+                "compare a restore point before the gap with the cluster (`rekindle diff`), and \
+                 restore what is missing with `rekindle put-back`",
+            ));
+        }
         if self.found.is_under_way {
             return Err(Failure::new(
                 Code::Failed,
@@ -409,6 +445,7 @@ impl<'a> Report<'a> {
         let others = self.items.values().filter(|item| !item.is_selected);
         json!({
             "target": self.target,
+            "etcdPrefix": self.etcd_prefix().map(prefix::display),
             "dryRun": self.options.dry_run,
             "deletions": deletions.collect::<Value>(),
             "planned": self.planned(),

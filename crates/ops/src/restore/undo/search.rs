@@ -11,14 +11,14 @@ use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::time::{format_time, now};
 use crate::source::ArchivePoint;
-use rekindle_archive::WriteTime;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Catalog, Outcome, Position, Selector, resolve};
+use rekindle_archive::{LogRange, WriteTime};
+use rekindle_browse::Target;
 use rekindle_browse::undo::{
     DeletedKey, Deletion, DeletionLog, Incident, KeyState, Owners, Pace, Period, REACH_MS,
     SeriesLog, VersionLog, containers_of, correct_beginnings, is_container, kind_of,
 };
-use rekindle_browse::{KeyFilter, Keyspace, Target};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, ObjectKey, Resource};
 use rekindle_protocol::exit::Code;
@@ -29,9 +29,6 @@ use std::path::Path;
 /// The periods that are searched in turn if `--since` is not given, in milliseconds. The whole log follows.
 const RECENT_MS: i64 = 2 * REACH_MS;
 const DAY_MS: i64 = 86_400_000;
-
-/// The key of the namespace that identifies a Kubernetes cluster, below its prefix.
-pub(super) const SYSTEM_NAMESPACE: &str = "/namespaces/kube-system";
 
 /// What the archive has about an incident.
 pub(super) struct Found {
@@ -45,6 +42,8 @@ pub(super) struct Found {
     /// The last known version of every namespace and CRD.
     pub containers: Vec<KeyState>,
     pub history: HistoryReport,
+    /// The gaps in the change log that may hide a selected deletion, or the last version before one.
+    pub gaps: Vec<LogRange>,
     /// The time at which the deletion of each selected key began.
     pub times: HashMap<Box<[u8]>, i64>,
     /// Whether the burst was meant to be undone as a whole, but has not ended.
@@ -134,7 +133,7 @@ impl<'a> Search<'a> {
         let mut deletions = Vec::new();
         self.scan(
             from,
-            |_| true,
+            |key| !self.decoder.is_foreign(key),
             |record, kv, when| {
                 let is_undated = matches!(when, WriteTime::NotAfter(_));
                 let found = log.add(self.decoder, (record, kv), when.moment().0);
@@ -161,26 +160,6 @@ impl<'a> Search<'a> {
         Ok(deletions)
     }
 
-    /// The key prefixes of the other Kubernetes clusters that share this etcd and have deletions.
-    fn other_clusters(&self, deletions: &[Deletion]) -> Result<KeyFilter, Failure> {
-        let unknown = deletions.iter().filter(|deletion| deletion.name.is_none());
-        let prefixes =
-            unknown.flat_map(|it| str::from_utf8(&it.key)).flat_map(Decoder::possible_prefixes);
-        let prefixes = prefixes.filter(|prefix| *prefix != self.decoder.prefix());
-        let keys: BTreeSet<_> =
-            prefixes.map(|it| [it, SYSTEM_NAMESPACE].concat().into_bytes()).collect();
-        let (is_empty, keys) = (keys.is_empty(), KeyFilter::Keys(keys));
-        let mut found = Keyspace::keys_only(keys.clone());
-        if !is_empty {
-            ignore_early_stop(self.source.for_each(&keys, &mut |record, kv| {
-                found.add(record, kv);
-                Ok(())
-            }))?;
-        }
-        let with_slash = |key: Box<[u8]>| key[..=key.len() - SYSTEM_NAMESPACE.len()].to_vec();
-        Ok(KeyFilter::Prefixes(found.finish().into_keys().map(with_slash).collect()))
-    }
-
     /// Finds the bursts that have deletions which the options select.
     pub(super) fn select(&mut self, period: Period) -> Result<Incident, Failure> {
         let targets = self.targets()?;
@@ -204,10 +183,7 @@ impl<'a> Search<'a> {
                 break;
             }
             let mut all = self.read_deletions(from, start.saturating_add(REACH_MS))?;
-            let others = self.other_clusters(&all)?;
             let matches = |deletion: &Deletion| self.matches(&targets, deletion);
-            let is_asked_for = |it: &Deletion| self.options.prefix.is_some() && matches(it);
-            all.retain(|it| it.name.is_some() || !others.matches(&it.key) || is_asked_for(it));
             // A type that the user names is meant, even if its deletions are routine.
             for deletion in all.iter_mut().filter(|it| !targets.is_empty() && matches(it)) {
                 deletion.is_routine = false;
@@ -333,10 +309,28 @@ impl<'a> Search<'a> {
             let earlier = start.saturating_sub(REACH_MS)..start;
             let earlier = self.deletions.iter().filter(|it| earlier.contains(&it.at));
             if !self.owners.learn(states, earlier) {
-                return Ok(Found { history: self.history, ..found });
+                let gaps = self.relevant_gaps(&found, period);
+                return Ok(Found { history: self.history, gaps, ..found });
             }
             incident = self.select(period)?;
         }
+    }
+
+    /// The gaps between the start of the period, or else of the incident, and the end of the period.
+    fn relevant_gaps(&self, found: &Found, period: Period) -> Vec<LogRange> {
+        let began = found.keys.iter().map(|key| key.began);
+        let began = began.chain(found.incident.selected.iter().map(|it| it.revision));
+        let since = period.since.map(Moment).map(|since| {
+            self.revision_at(since).unwrap_or_else(|| self.history.revision_before(since))
+        });
+        let before = began.clone().filter_map(|it| Revision::new(it.get() - 1));
+        let first = before.chain(since).min().unwrap_or_default();
+        let until = Some(Moment(period.until)).filter(|until| *until < self.point.time());
+        let last = until.and_then(|until| self.revision_at(until));
+        let last = last.map(|last| began.fold(last, Revision::max));
+        let is_relevant =
+            |gap: &&LogRange| gap.last >= first && last.is_none_or(|last| gap.first <= last);
+        self.history.gaps.iter().filter(is_relevant).cloned().collect()
     }
 
     /// Reads the versions from before the deletions, also of the keys that were deleted with them.
@@ -388,6 +382,7 @@ impl<'a> Search<'a> {
             without_version,
             containers,
             history: HistoryReport::default(),
+            gaps: Vec::new(),
             is_under_way: false,
         })
     }
@@ -424,13 +419,33 @@ impl<'a> Search<'a> {
                 versions.add(record, kv);
             }
         })?;
-        for gap in self.history.gaps.iter().filter(|gap| gap.last >= from) {
-            self.context
-                .warn(format!("deletions or later versions may be missing: {}", format_gap(gap)));
-        }
         self.scan(from, is_wanted, |record, kv, _| versions.add(record, kv))?;
         Ok(versions)
     }
+}
+
+/// The keys that were deleted, or marked for deletion, between two times in milliseconds.
+pub(super) fn deleted_between(
+    point: &ArchivePoint,
+    since: i64,
+    until: i64,
+) -> Result<BTreeSet<Vec<u8>>, Failure> {
+    let history = HistoryReport::of_point(point, &Catalog::read(&point.archive)?)?;
+    let (decoder, mut keys) = (Decoder::default(), BTreeSet::new());
+    let from = history.revision_before(Moment(since));
+    point.archive.scan_versions(
+        &history.timelines,
+        from,
+        |_| true,
+        |record, kv, when| {
+            if (since..=until).contains(&when.moment().0)
+                && (record.tombstone || decoder.is_terminating(kv.key, kv.value) == Some(true))
+            {
+                keys.insert(kv.key.to_vec());
+            }
+        },
+    )?;
+    Ok(keys)
 }
 
 /// Checks that each name matches exactly one deleted object, so that a typo is not ignored.

@@ -2,6 +2,8 @@
 
 use super::TIME_SHIFT_MS;
 use super::report::{Item, Report, Share, display_name, sample};
+use crate::inspect::browse::history::format_gap;
+use crate::restore::put_back::plan_title;
 use crate::runtime::text::{count, group_digits, name_some};
 use crate::runtime::time::format_time;
 use rekindle_archive::format::header::Moment;
@@ -233,7 +235,7 @@ impl Report<'_> {
     }
 
     fn step_lines(&self) -> String {
-        let mut text = format!("Plan for {}:\n", self.target);
+        let mut text = plan_title(&self.target, self.etcd_prefix());
         if !self.options.skip_gc_reset && self.selected().any(|item| item.step.recreates_owner()) {
             text += "  will first make sure that the Kubernetes garbage collector does not delete \
                  the restored objects\n    this takes 10 to 40 s, and creates a temporary Lease \
@@ -277,6 +279,9 @@ impl Report<'_> {
             "  ",
             &[UndoNote::VolumeData, UndoNote::VolumeAtRisk, UndoNote::Uncertain],
         );
+        for gap in &self.found.gaps {
+            text += &format!("  cannot find all deletions: {}\n", format_gap(gap));
+        }
         if self.planned() == 0 {
             text += "  nothing to restore\n";
         }

@@ -20,7 +20,7 @@ impl Scene<'_> {
         self.kubectl("taint node n2 dedicated=db:NoSchedule")?;
         self.kubectl("delete node n2")?;
         register("10.244.3.0/24")?;
-        let printed = self.rekindle(0, &format!("{UNDO} node/n2"))?;
+        let printed = self.rekindle(1, &format!("{UNDO} node/n2"))?;
         let command = printed.lines().find(|line| line.starts_with("  rekindle "));
         print!(
             "{}",

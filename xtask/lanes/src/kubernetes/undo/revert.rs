@@ -42,7 +42,8 @@ impl Scene<'_> {
 
         let put_back =
             format!("put-back archive@{before} --identity key.txt --until {until} -n fleet --yes");
-        let printed = self.rekindle(0, &format!("{put_back} --manager script"))?;
+        // The later edit of cm/n0 is a conflict.
+        let printed = self.rekindle(1, &format!("{put_back} --manager script"))?;
         ensure!(
             printed.contains("restored 200 of 200") && printed.contains("n0 -n fleet: data.mode"),
             "{printed}"
@@ -58,8 +59,8 @@ impl Scene<'_> {
         self.kubectl(&format!("apply --server-side --field-manager=gitops -f {}", path.display()))?;
         println!("  one command has reverted {} objects, and kept three other edits", 2 * EACH);
 
-        let printed = self.rekindle(0, &put_back)?;
-        ensure!(printed.contains("restored 1 of 1") && printed.lines().count() < 20, "{printed}");
+        let printed = self.rekindle(1, &put_back)?;
+        ensure!(printed.contains("restored 1 of 1") && printed.lines().count() < 25, "{printed}");
         ensure!(self.count("-n fleet deployments -l during")? == 0, "the label was not reverted");
         println!(
             "  without --manager, it reverts the other edit of that period, and none by a controller"
