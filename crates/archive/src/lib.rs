@@ -71,7 +71,7 @@ pub use log::{
     MergeScheduler, Merger, PendingSegment, SegmentBuilder, SourceMember, WatchedPeriod,
     WriterActivity, WriterLink, WrittenSegment,
 };
-pub use names::{Epoch, is_archive_folder, parse_files_time};
+pub use names::{Epoch, is_archive_folder, parse_base as base_revision, parse_files_time};
 pub use needs::BaseNeeds;
 pub use plan::entry::BaseEntry;
 pub use prune::{

@@ -307,7 +307,7 @@ pub(crate) fn bases(timeline: TimelineId) -> String {
 }
 
 /// Parses the revision from a name built by [`base`].
-pub(crate) fn parse_base(name: &str) -> Option<Revision> {
+pub fn parse_base(name: &str) -> Option<Revision> {
     let (_, stem) = name.strip_suffix(".base")?.rsplit_once('/')?;
     stem.split_once('-')?.0.parse().ok().and_then(Revision::new)
 }

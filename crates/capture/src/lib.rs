@@ -14,7 +14,7 @@ mod status;
 pub use driver::api::{
     ArchiveOpener, ArchiveUnlocker, Capture, CaptureOutcome, CaptureSignals, Error,
 };
-pub use driver::{archive_journals, recent_journals};
+pub use driver::journals_in;
 pub use known_clusters::KnownClusters;
 pub use machine::Machine;
 pub use machine::continuity::Tail;

@@ -111,6 +111,9 @@ pub struct Request {
     pub is_user_assigned: bool,
     /// The value of `rekindle restore --accept-auth-from`.
     pub accept_auth_from: Option<String>,
+    /// The value of `rekindle restore --accept-loss`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_loss: bool,
     /// etcd's `--quota-backend-bytes`, if the pod template sets it.
     pub quota_bytes: Option<u64>,
     /// The version of etcd, if the image's tag tells it.

@@ -9,7 +9,7 @@
 use super::branch::{Branch, BranchKind, Comparison};
 use super::continuation::SIMULTANEOUS_MS;
 use super::{ArchiveLink, JournalContents, JournalEntry, JournalView, LogEnd, WatchedPeriod};
-use crate::catalog::{Archive, Listing, object};
+use crate::catalog::{Archive, Listing, marks, object};
 use crate::error::Error;
 use crate::format::header::Moment;
 use crate::format::{ObjectFacts, TimelineId};
@@ -106,6 +106,11 @@ impl Backlog {
     /// The last revision that the timeline has.
     pub fn archived(&self) -> Revision {
         self.archived
+    }
+
+    /// Whether the revisions start a timeline, because they continue none.
+    pub fn starts_timeline(&self) -> bool {
+        self.branch.is_some()
     }
 
     /// Whether the first revision can be written: no gap precedes it, and it is known to continue
@@ -206,6 +211,14 @@ impl<'a> Search<'a> {
         Ok(!has_erased)
     }
 
+    /// Whether `archive forget` ran after this host had received the first of `entries`. It could not
+    /// erase a key from them.
+    fn may_have_erased_keys(&self, entries: &[JournalEntry]) -> Result<bool, Error> {
+        let Some(first) = entries.first() else { return Ok(false) };
+        let marks = marks::unless_denied(marks::marks(self.archive))?.unwrap_or_default();
+        Ok(marks.iter().any(|mark| mark.erased && mark.marked_at.0 > first.state_at))
+    }
+
     /// The entries without a gap that include `revision`.
     fn run_with(&self, timeline: TimelineId, revision: Revision) -> JournalView {
         let mut runs = self.entries.chunk_by(|one, next| one.last.later(1) == Some(next.first));
@@ -276,6 +289,9 @@ impl<'a> Search<'a> {
             };
             // The writer's timeline is always completed, because only its log has the times.
             if self.link.writer_of(end.timeline).is_none() && self.is_archived(newest)? {
+                return Ok(None);
+            }
+            if self.may_have_erased_keys(entries)? {
                 return Ok(None);
             }
             let is_assumed = !self.archive.can_decrypt() && run.continues_until(end) != Some(until);

@@ -98,13 +98,11 @@ impl Journal {
         Ok(journal)
     }
 
-    /// The newest entry in a journal directory, read without the lock. `None` if there is none, or
-    /// if it is [old](JournalEntry::is_old).
-    pub fn newest_in(directory: &Path, now: Moment) -> Result<Option<JournalEntry>, Error> {
+    /// The newest entry in a journal directory, read without the lock.
+    pub fn newest_in(directory: &Path) -> Result<Option<JournalEntry>, Error> {
         // The newest file is incomplete while it is being written, and after a crash.
         let paths = list_files(directory, ENTRY_EXTENSION)?;
-        let newest = paths.iter().rev().find_map(|path| JournalEntry::open(path));
-        Ok(newest.filter(|kept| !kept.is_old(now)))
+        Ok(paths.iter().rev().find_map(|path| JournalEntry::open(path)))
     }
 
     /// The entries in a directory, without locking or changing the journal. `None` if the directory
@@ -117,12 +115,6 @@ impl Journal {
     fn entries_in(directory: &Path) -> Result<Vec<JournalEntry>, Error> {
         let paths = list_files(directory, ENTRY_EXTENSION)?;
         Ok(paths.iter().filter_map(|path| JournalEntry::open(path)).collect())
-    }
-
-    /// Whether the changes in a journal directory were written to `archive`, by this host or
-    /// another. Does not take the lock.
-    pub fn belongs_to(directory: &Path, archive: ArchiveId) -> bool {
-        link_path(directory, archive).exists() || standby_path(directory, archive).exists()
     }
 
     /// The timeline of `archive` to which this host writes the journal. Set once this host has
@@ -528,6 +520,12 @@ impl JournalContents {
     /// The newest entry.
     pub fn newest(&self) -> Option<&JournalEntry> {
         self.entries.last()
+    }
+
+    /// The time at which this host received the revision after `revision`, if the journal has it.
+    pub fn first_time_after(&self, revision: Revision) -> Result<Option<Moment>, Error> {
+        let next = self.entries.iter().find(|entry| entry.last > revision);
+        next.zip(revision.later(1)).map_or(Ok(None), |(entry, next)| entry.received_at(next))
     }
 
     /// The archives that the journal's changes were written to, by this host or another.

@@ -1,6 +1,5 @@
 //! The journals in a spool: one for each cluster, and one for each timeline that a cluster has left.
 
-use rekindle_archive::format::ArchiveId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Journal, JournalEntry};
 use rekindle_etcd::ClusterId;
@@ -14,33 +13,27 @@ const RETIRED_EXTENSION: &str = "left";
 /// Returns the journal directory for `cluster`: the one that was last used for it, even if that is
 /// named after an earlier cluster ID.
 pub(super) fn directory(spool: &Path, cluster: ClusterId, now: Moment) -> PathBuf {
-    let all = journal_directories(spool).into_iter().filter(|it| !is_retired(it));
-    let newest = |directory: &PathBuf| Journal::newest_in(directory, now).ok().flatten();
-    let known = all.filter_map(|it| Some((newest(&it)?, it)));
-    let own = known.filter(|(newest, _)| newest.source.cluster == cluster);
-    let last = own.max_by_key(|(newest, _)| newest.state_at).map(|(_, directory)| directory);
+    let mut recent = recent_journals(spool, now).into_iter().filter(|(it, _)| !is_retired(it));
+    let last = recent.find(|(_, newest)| newest.source.cluster == cluster).map(|(it, _)| it);
     last.unwrap_or_else(|| spool.join(format!("{PREFIX}{cluster}")))
 }
 
-/// Returns the newest entry of each journal in `spool` that belongs to `archive`, whichever host
-/// wrote to the archive. Only entries from the last day count. The archive may not have them yet.
-pub fn archive_journals(spool: &Path, archive: ArchiveId, now: Moment) -> Vec<JournalEntry> {
-    let of_it =
-        journal_directories(spool).into_iter().filter(|it| Journal::belongs_to(it, archive));
-    of_it.filter_map(|it| Journal::newest_in(&it, now).ok().flatten()).collect()
-}
-
-/// Lists the journal directories in `spool` that have an entry from the last day, each with its
-/// newest entry. The most recently written journal comes first.
-pub fn recent_journals(spool: &Path, now: Moment) -> Vec<(PathBuf, JournalEntry)> {
+/// Lists the journal directories in `spool`, each with its newest entry. The most recently written
+/// journal comes first.
+pub fn journals_in(spool: &Path) -> Vec<(PathBuf, JournalEntry)> {
     let with_newest = |directory: PathBuf| {
-        let newest = Journal::newest_in(&directory, now).ok()??;
+        let newest = Journal::newest_in(&directory).ok()??;
         Some((directory, newest))
     };
     let mut found: Vec<_> =
         journal_directories(spool).into_iter().filter_map(with_newest).collect();
     found.sort_by_key(|(_, newest)| std::cmp::Reverse(newest.state_at));
     found
+}
+
+/// Like [`journals_in`], for the journals from which a capture may resume.
+pub(super) fn recent_journals(spool: &Path, now: Moment) -> Vec<(PathBuf, JournalEntry)> {
+    journals_in(spool).into_iter().filter(|(_, newest)| !newest.is_old(now)).collect()
 }
 
 /// Lists all journal directories in `spool`.

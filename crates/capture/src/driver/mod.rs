@@ -21,7 +21,7 @@ mod watcher;
 mod witness;
 mod writer;
 
-pub use journals::{archive_journals, recent_journals};
+pub use journals::journals_in;
 
 use crate::machine::Machine;
 use crate::machine::events::{Action, Event, EventTime};

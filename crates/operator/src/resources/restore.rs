@@ -252,6 +252,9 @@ pub struct RestoreOverrides {
     #[schemars(length(max = 6), regex(pattern = r"^(point|latest)$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accept_auth_from: Option<String>,
+    /// If true, the cluster is restored even if the result lacks data that the storage visibly has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
 }
 
 /// The name and the URLs of one member.

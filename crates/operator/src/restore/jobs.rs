@@ -192,6 +192,7 @@ fn request(context: &JobContext<'_>, order: &JobOrder, source: Option<&Source>) 
         // The Job runs as etcd's user whenever that user is known.
         owner: None,
         is_user_assigned: order.target.is_user_assigned,
+        accepts_loss: overrides.accept_loss,
         accept_auth_from: overrides.accept_auth_from,
         quota_bytes: order.target.quota_bytes,
         etcd_version: order.target.etcd_version.clone(),

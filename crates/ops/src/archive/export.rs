@@ -5,8 +5,9 @@
 use crate::access::spool::free_space;
 use crate::backup::save::{ensure_replaceable, missing_directories};
 use crate::restore::data_dir::{
-    CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump, wal_loss_warnings,
+    CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump,
 };
+use crate::restore::opening::{JournalUse, open_for_restore};
 use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind, suggest};
 use crate::runtime::options::{
@@ -15,7 +16,7 @@ use crate::runtime::options::{
 use crate::runtime::report::{Field, Output, Report};
 use crate::runtime::text::{self, group_digits};
 use crate::runtime::time::format_time;
-use crate::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
+use crate::source::{ArchivePoint, AuthPolicy, LossOptions, Source, SourceKind, SourceOptions};
 use rekindle_archive::{Location, UsersSource};
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk, file_digest};
 use rekindle_etcd::digest::Sha256Digest;
@@ -55,18 +56,17 @@ pub struct ExportOptions {
     /// WAL directory of the source, if the source is a data directory with a separate WAL.
     #[arg(long, value_name = "DIR")]
     pub source_wal_dir: Option<PathBuf>,
-    /// Continue if the source is a data directory whose WAL is corrupt or incomplete. The entries
-    /// that cannot be read are lost, and may include acknowledged writes.
-    #[arg(long)]
-    pub allow_wal_loss: bool,
+    /// The losses that the user accepts.
+    #[command(flatten)]
+    pub loss: LossOptions,
     /// The staging directory for a snapshot that is downloaded, decrypted or unpacked.
     #[command(flatten)]
     pub spool: SpoolOptions,
     /// The restore point.
     #[command(flatten)]
     pub point: PointOptions,
-    /// Which users, roles and passwords to export. The default is those of the restore point, with
-    /// a warning if they grant access that has since been revoked.
+    /// Which users, roles and passwords to export if the restore point would grant access that has
+    /// since been revoked.
     #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
     pub accept_auth_from: Option<UsersSource>,
     /// Object storage settings.
@@ -81,16 +81,16 @@ pub struct ExportOptions {
 pub fn run(context: &Context, options: &ExportOptions) -> Result<Output, Failure> {
     let request = parse_bump(options.bump_revision, options.mark_compacted)?;
     let (store, keys, point) = (&options.store, &options.keys, &options.point);
-    let accepted = options.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from)));
     let access = SourceOptions {
         store,
         spool: options.spool.directory(),
         keys,
         point: Some(point),
-        auth_policy: accepted.unwrap_or(AuthPolicy::Warn),
+        auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
     };
     let path = store.source_path(Some(&options.source))?;
-    let source = Source::open_any(context, &path, options.source_wal_dir.as_deref(), &access)?
+    let wal_dir = options.source_wal_dir.as_deref();
+    let source = open_for_restore(context, &path, wal_dir, &access, JournalUse::Omit)?
         .with_wal_applied(context, access.spool)?;
     let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
     // The export gets a new SHA-256, which would hide any corruption of the source.
@@ -102,12 +102,9 @@ pub fn run(context: &Context, options: &ExportOptions) -> Result<Output, Failure
     }
     let keep = KeepHistory::from_flags(options.compact, None);
     let facts = source.backend()?.facts()?;
-    if !options.allow_wal_loss {
-        source.ensure_no_wal_loss(&facts)?;
-    }
-    for warning in wal_loss_warnings(&source, &facts) {
-        context.warn(warning);
-    }
+    let omissions = source.omissions()?;
+    source.ensure_accepted(omissions.clone(), options.loss)?;
+    omissions.descriptions().for_each(|omitted| context.info(format!("accepted loss: {omitted}")));
     let bump = plan_bump(context, request, &source, facts.revision())?;
     let compact_revision = match bump {
         Some(bump) => Some(bump.to),

@@ -11,7 +11,7 @@ use crate::runtime::error::Failure;
 use crate::runtime::options::{ReadKeyOptions, WriteKeyOptions};
 use crate::runtime::time::now;
 use rekindle_archive::{Archive, Backlog, Error, JournalContents};
-use rekindle_capture::recent_journals;
+use rekindle_capture::journals_in;
 use rekindle_etcd::Revision;
 use rekindle_os::backoff::Backoff;
 use rekindle_protocol::exit::Code;
@@ -27,11 +27,10 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 /// The number of takeovers in a row, without progress in the change log, after which a delivery fails.
 const MAX_TAKEOVERS: u32 = 10;
 
-/// The journals in this host's spool that have not expired.
+/// Journals on this host.
 #[derive(Clone, Debug)]
 pub struct Journals {
     context: Context,
-    spool: PathBuf,
     /// Each journal's directory and last revision. The most recently written comes first.
     found: Vec<(PathBuf, Revision)>,
 }
@@ -61,9 +60,18 @@ impl Journals {
     /// Lists the journals in the configuration's spool, or else in the default one.
     pub fn find(context: &Context) -> Self {
         let spool = Spool::new(context, None, "any").map(|spool| spool.directory().to_owned());
-        let found = spool.iter().flat_map(|spool| recent_journals(spool, now()));
-        let found = found.map(|(directory, newest)| (directory, newest.last)).collect();
-        Self { context: context.clone(), spool: spool.unwrap_or_default(), found }
+        let found = spool.iter().flat_map(|spool| journals_in(spool));
+        Self::of(context, found.map(|(directory, newest)| (directory, newest.last)).collect())
+    }
+
+    pub(super) fn of(context: &Context, found: Vec<(PathBuf, Revision)>) -> Self {
+        Self { context: context.clone(), found }
+    }
+
+    /// Delivers the journals to an unlocked archive. Fails unless it then has all their writes.
+    pub(super) fn deliver_into(&self, archive: &Archive) -> Result<(), Failure> {
+        let outcomes = vec![self.complete(archive)?];
+        Delivery { context: self.context.clone(), outcomes }.ensure_complete()
     }
 
     /// The last revision of the most recently written journal.
@@ -141,15 +149,11 @@ impl Journals {
             if reached < *last {
                 let message = format!(
                     "cannot upload the etcd writes buffered on this host to {}: the writes after \
-                     revision {reached}, up to {last}, are corrupt, or may belong to another \
-                     history than the archive's change log",
+                     revision {reached}, up to {last}, are corrupt, may contain erased keys, or may \
+                     belong to another history than the archive's change log",
                     archive.store().location()
                 );
-                outcome = Outcome::Stranded(Failure::refused(message).remedy(format!(
-                    "to recover without these writes, stop continuous backup on this host and move \
-                     {} out of the spool",
-                    directory.display()
-                )));
+                outcome = Outcome::Stranded(Failure::refused(message));
             }
         }
         Ok(outcome)
@@ -173,7 +177,7 @@ impl Journals {
             if end >= last || !backlog.is_deliverable() {
                 return Ok(end);
             }
-            HostPins::check(context, &self.spool, archive, None)?;
+            HostPins::check(context, directory.parent().unwrap_or(directory), archive, None)?;
             let writable = with_signing_key(context, archive.clone(), &WriteKeyOptions::default())?;
             takeovers = if tried.replace(end) < Some(end) { 0 } else { takeovers + 1 };
             match backlog.deliver(&writable, &host, now) {

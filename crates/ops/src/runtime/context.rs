@@ -398,7 +398,8 @@ impl Context {
     /// A context that logs each message only once, for work that opens a backup several times.
     #[must_use]
     pub fn without_repeats(&self) -> Self {
-        Self { logged: Some(self.shared_logged.clone().unwrap_or_default()), ..self.clone() }
+        let logged = self.logged.clone().or_else(|| self.shared_logged.clone());
+        Self { logged: Some(logged.unwrap_or_default()), ..self.clone() }
     }
 
     /// A context for a command of several stages. What one stage has logged

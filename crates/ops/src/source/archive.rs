@@ -1,17 +1,17 @@
 //! Opens a restore point of an archive: a base backup, the change log after it, and the users and
 //! roles to restore.
 
-use super::Source;
 use super::alternatives::{remedy_before_corruption, suggest_intact_point};
 use super::auth::{AuthPolicy, apply_policy, base_before, newer_bases};
 use super::conflicts::check_one_history;
 use super::disputes::{check_auth_changes_in_log, ensure_undisputed};
 use super::idle::describe_idle_capture;
-use super::point::{explain_time, point_text};
+use super::point::{explain_time, point_text, source_argument};
 use super::resolution::resolve_point;
 use super::staleness::{check_no_displaced_history, ensure_no_later_data_missing};
+use super::{Omission, Source};
 use crate::access::key_files::{unlock, with_default_identities};
-use crate::access::old_versions::warn_of_deleted_newer_backups;
+use crate::access::old_versions::deleted_newer_backups;
 use crate::runtime::context::{ArchiveUse, Context};
 use crate::runtime::error::Failure;
 use crate::runtime::options::ReadKeyOptions;
@@ -78,6 +78,10 @@ pub struct ArchivePoint {
     pub auth_time: Option<Moment>,
     /// `BASE:REVISION`, set if the timeline holds two histories and only the base backup's name identifies this point.
     pub pinned_spec: Option<String>,
+    /// What the user asked for.
+    pub(crate) selector: Selector,
+    /// The data that belongs into this restore point, and that it lacks.
+    pub(super) omitted: Vec<Omission>,
 }
 
 /// Whether nothing shows a restore or a rollback between two base backups. Only messages depend on
@@ -310,12 +314,13 @@ impl ArchivePoint {
         let AdjustedBase { entry, base, tail, .. } = adjusted;
         let base_revision = Some(own_revision).filter(|own| *own > entry.revision());
         warn_of_erased_data(context, &base, tail.as_ref(), entry.revision());
+        let mut omitted = Vec::new();
         if selector.at == Position::Latest && !selector.names_timeline() && !has_given_up_later {
             let last = tail.as_ref().map_or(entry.revision(), |tail| tail.to);
-            ensure_no_later_data_missing(context, archive, &entry, last)?;
+            omitted.extend(ensure_no_later_data_missing(context, catalog, &entry, last)?);
             check_no_displaced_history(context, catalog, selector, &entry, last, policy)?;
             if matches!(policy, AuthPolicy::Enforce(_)) {
-                warn_of_deleted_newer_backups(context, archive.store(), &entry, last);
+                omitted.extend(deleted_newer_backups(context, archive.store(), &entry, last));
             }
         }
         if let Some(tail) = &tail {
@@ -344,6 +349,8 @@ impl ArchivePoint {
             successors: successors.iter().filter_map(|it| newest_of(it.cluster)).cloned().collect(),
             auth_time: later_auth_time.or(adjusted.auth_time),
             pinned_spec,
+            selector: selector.clone(),
+            omitted,
         };
         if let (Position::Time(requested), false) = (selector.at, has_given_up_later) {
             opened.report_time_match(context, requested, uncertain_until, catalog)?;
@@ -405,6 +412,15 @@ impl ArchivePoint {
             Selector::in_base(&self.entry, at)
         };
         format!("{}@{}", self.archive.store().location(), point_text(&selector))
+    }
+
+    /// `ARCHIVE@TIMELINE:REVISION`, unless only a base backup's name identifies this point.
+    pub(crate) fn timeline_argument(&self) -> String {
+        if self.pinned_spec.is_some() {
+            return self.exact_argument();
+        }
+        let at = Selector::in_timeline(self.entry.timeline(), Position::Revision(self.revision()));
+        source_argument(self.archive.store().location(), &at)
     }
 
     /// Refuses to choose between the newest points of two archives if each has writes of one cluster

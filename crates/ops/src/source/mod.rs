@@ -47,12 +47,14 @@ pub(crate) mod folder;
 pub mod foreign;
 mod idle;
 mod length;
+mod omission;
 pub mod point;
 pub mod point_names;
 mod position;
 mod replay;
 mod resolution;
 mod staleness;
+pub mod v2_keys;
 mod visit;
 mod wal;
 
@@ -62,6 +64,7 @@ pub use auth::AuthPolicy;
 pub use bundle::split_entry;
 pub use corrupt::{SALVAGED_FILE, salvage_command};
 pub(crate) use length::LengthFault;
+pub use omission::{LossOptions, Omission, Omissions};
 pub use resolution::ambiguity_failure;
 pub(crate) use resolution::resolve_point;
 pub(crate) use visit::for_each_record;
@@ -88,6 +91,12 @@ pub struct Source {
     pub taken_at: Option<Moment>,
     /// The entries of a data directory's WAL that have been applied, if that was requested.
     pub(crate) replayed: Option<ReplayedWal>,
+    /// Whether the user asked for the newest backup, and not for a certain one.
+    pub(crate) is_newest_wanted: bool,
+    /// Whether an upload of this host's journal has moved the restore point.
+    pub(crate) is_moved_by_journal: bool,
+    /// The omissions that were found while the source was opened.
+    omitted: Vec<Omission>,
     /// The cached result of [`Self::length_fault`].
     length_fault: OnceLock<Option<LengthFault>>,
     /// Whether the source was read from a file without a trailing SHA-256.
@@ -156,6 +165,12 @@ impl Source {
             }
             _ => OpenedSource { path: path.to_owned(), is_salvageable: false },
         });
+        // A command that only reads the source loses nothing.
+        if let (Ok(source), false) =
+            (&source, matches!(options.auth_policy, AuthPolicy::Enforce(_)))
+        {
+            source.omitted.iter().for_each(|omission| context.warn(&omission.description));
+        }
         source
     }
 
@@ -255,7 +270,7 @@ impl Source {
                 opened => return opened,
             },
         };
-        open(&backup)
+        Ok(Self { is_newest_wanted: true, ..open(&backup)? })
     }
 
     /// Opens a file, an object or a pipe, decrypting and unpacking it first if necessary.
@@ -328,7 +343,13 @@ impl Source {
 
     fn from_archive(path: &Path, base: ArchivePoint) -> Self {
         let bytes = SourceBytes::Memory(base.base.frame.clone());
-        Self::new(path, SourceKind::Base(Box::new(base)), bytes)
+        let (is_newest_wanted, omitted) =
+            (base.selector.at == Position::Latest, base.omitted.clone());
+        Self {
+            is_newest_wanted,
+            omitted,
+            ..Self::new(path, SourceKind::Base(Box::new(base)), bytes)
+        }
     }
 
     fn new(path: &Path, kind: SourceKind, bytes: SourceBytes) -> Self {
@@ -339,6 +360,9 @@ impl Source {
             bundle_entry: None,
             taken_at: None,
             replayed: None,
+            is_newest_wanted: false,
+            is_moved_by_journal: false,
+            omitted: Vec::new(),
             length_fault: OnceLock::new(),
             lacks_hash,
             bytes,

@@ -1,14 +1,13 @@
 //! Applies the entries that are only in a stopped member's WAL to a copy of its database.
 
 use super::download::unnamed_file;
-use super::{AppliedState, Source, SourceBytes, SourceKind};
+use super::{Source, SourceBytes, SourceKind};
 use crate::access::spool::Spool;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use rekindle_datadir::{FileSource, SnapshotDigest};
-use rekindle_etcd::Facts;
 use rekindle_etcd::digest::Sha256Digest;
-use rekindle_etcd::replay::{Outcome, Replay, Stop};
+use rekindle_etcd::replay::{Outcome, Replay};
 use rekindle_os::advice;
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -42,25 +41,6 @@ impl Source {
         replay().map_err(|failure| failure.with_path(&self.path))
     }
 
-    /// Refuses a data directory whose WAL has lost entries that the database may lack. Call this
-    /// after [`Self::with_wal_applied`].
-    pub(crate) fn ensure_no_wal_loss(&self, facts: &Facts) -> Result<(), Failure> {
-        let SourceKind::DataDir(log) = &self.kind else { return Ok(()) };
-        let stop = self.replayed.as_ref().and_then(|wal| wal.outcome.stop);
-        let reason = match (log.loss(&AppliedState::of(facts)), stop) {
-            (Some(fault), _) => fault.to_string(),
-            (None, Some(stop @ Stop::Missing(_))) => stop.to_string(),
-            (None, _) => return Ok(()),
-        };
-        Err(Failure::refused(format!("acknowledged writes could be lost: {reason}"))
-            .about(&self.path)
-            .remedy(
-                "use another member's data directory or a newer backup. To continue without the \
-                 rest of the WAL, add --allow-wal-loss",
-            )
-            .or_again_with(["--allow-wal-loss"], "continue without the rest of the WAL"))
-    }
-
     /// Writes the database with the changes of `replay` into the empty `file`, which is at `path`.
     pub fn write_replayed(&self, replay: &Replay, file: &File, path: &Path) -> Result<(), Failure> {
         let written = replay.write(&self.backend()?, BufWriter::with_capacity(WRITE_BYTES, file));
@@ -92,7 +72,8 @@ impl Source {
         digest.update(&outcome.applied.to_be_bytes());
         let replayed =
             Some(ReplayedWal { outcome, identity: digest.of_all(), _original: Some(self.bytes) });
-        Ok(Self { replayed, ..Self::new(&self.path, self.kind, SourceBytes::File(copy)) })
+        let copy = Self::new(&self.path, self.kind, SourceBytes::File(copy));
+        Ok(Self { replayed, omitted: self.omitted, ..copy })
     }
 
     fn stage_replayed(

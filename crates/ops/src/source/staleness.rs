@@ -1,13 +1,13 @@
 //! Checks that an archive's newest restore point is the newest that it ever had.
 
-use super::AuthPolicy;
 use super::point::source_argument;
 use super::resolution::ambiguity_failure;
+use super::{AuthPolicy, Omission};
 use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind};
 use crate::runtime::time::{format_time, now};
 use rekindle_archive::points::{Catalog, Position, Selector, displaced_history};
-use rekindle_archive::{Archive, BaseEntry};
+use rekindle_archive::{Archive, BaseEntry, base_revision};
 use rekindle_etcd::Revision;
 use rekindle_os::advice;
 use rekindle_os::command::{Input, ShellCommand};
@@ -15,22 +15,35 @@ use rekindle_protocol::exit::Code;
 use rekindle_protocol::suggestion::Suggestion;
 
 /// Refuses the newest remaining restore point if later data is missing: part of the change log, or
-/// a later base backup. Missing base backups of other timelines only cause a warning.
+/// a later base backup. Returns the missing base backups of other timelines that may have been newer.
 pub(super) fn ensure_no_later_data_missing(
     context: &Context,
-    archive: &Archive,
+    catalog: &Catalog<'_>,
     entry: &BaseEntry,
     last: Revision,
-) -> Result<(), Failure> {
-    let timeline = entry.timeline().to_string();
-    for (name, at) in
-        archive.known_lost_bases().iter().filter(|(name, _)| !name.contains(&timeline))
-    {
-        let at = format_time(*at);
-        context
-            .warn(format!("base backup {name} is missing: it existed at {at} and was not pruned"));
+) -> Result<Vec<Omission>, Failure> {
+    let archive = catalog.archive();
+    let mut omitted = Vec::new();
+    for (name, at) in archive.known_lost_bases() {
+        if name.contains(&entry.timeline().to_string()) {
+            continue;
+        }
+        let finding = format!(
+            "base backup {name} is missing: it existed at {} and was not pruned",
+            format_time(at)
+        );
+        // The resolver has already preferred `entry` to the timelines that have a base backup left.
+        let is_older = at < entry.time()
+            || base_revision(&name) <= Some(last)
+            || catalog.bases().iter().any(|base| name.contains(&base.timeline().to_string()));
+        if is_older {
+            context.warn(finding);
+        } else {
+            let repair = advice!("To get it from a copy, run ", repair_command(context, archive));
+            omitted.push(Omission::new(format!("{finding}. It may have been newer"), repair));
+        }
     }
-    let Some(had) = archive.lost_revision_after(entry, last)? else { return Ok(()) };
+    let Some(had) = archive.lost_revision_after(entry, last)? else { return Ok(omitted) };
     let message = format!(
         "backup data after revision {last} is missing: the archive previously contained this \
          cluster up to at least revision {had}"

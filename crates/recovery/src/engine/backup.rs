@@ -7,7 +7,7 @@ use rekindle_archive::points::MemberEvidence;
 use rekindle_etcd::restore::{DEFAULT_BUMP, DEFAULT_QUOTA};
 use rekindle_ops::restore::data_dir::quota::parse_setting;
 use rekindle_ops::restore::data_dir::{Original, RestoreOptions};
-use rekindle_ops::source::{Source, WalFault};
+use rekindle_ops::source::{Omissions, Source, WalFault};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,6 +30,8 @@ pub(crate) struct Backup {
     pub is_kubernetes: Option<bool>,
     /// Why this host's API server could not decrypt the data, and which key it needs.
     pub missing_key: Option<String>,
+    /// The data that a restore of this backup would lack. The planner judges the WAL itself.
+    pub omissions: Omissions,
     /// What shows the etcd version that wrote the data.
     pub marks: rekindle_etcd::Marks,
     /// Whether the backup was made from a member's corrupt data.

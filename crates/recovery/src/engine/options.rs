@@ -160,9 +160,9 @@ pub struct DataOptions {
     /// binary. These entries are lost, and may include acknowledged writes
     #[arg(long, alias = "allow-lost-log")]
     pub allow_wal_loss: bool,
-    /// Continue although writes are lost: restore a salvage whose keys are incomplete or uncertain,
-    /// restore although a member's disk cannot be read, replace a member that has writes which the
-    /// cluster lacks, or roll back later writes
+    /// Continue although writes are lost: restore a backup that lacks data, or a salvage whose keys are
+    /// incomplete or uncertain, restore although a member's disk cannot be read, replace a member that
+    /// has writes which the cluster lacks, or roll back later writes
     #[arg(long)]
     pub accept_loss: bool,
     /// Restore from a file that has no SHA-256, such as a db file copied from a data directory.

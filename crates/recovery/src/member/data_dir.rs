@@ -172,6 +172,9 @@ pub struct MemberDataReport {
     /// are none, or from an older binary, which cannot replay them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<ReplayReport>,
+    /// Whether the member has keys of the v2 API.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_v2_keys: bool,
 }
 
 /// The result of replaying a member's WAL without etcd.
@@ -396,6 +399,7 @@ fn inspect_source(source: Source, since: Option<Revision>) -> Result<Inspection,
         learners,
         newer,
         replay: if fault.is_none() { ReplayReport::of(&source)? } else { None },
+        has_v2_keys: rekindle_ops::source::v2_keys::is_in(&source),
     };
     Ok(Inspection { report: data, fault, applied: AppliedState::of(&facts) })
 }

@@ -314,7 +314,7 @@ impl ToArgs for StepRestore {
             spool: _,
             target: _,
             source_wal_dir: _,
-            allow_wal_loss: _,
+            loss: _,
             dry_run: _,
             yes: _,
             rollback: _,

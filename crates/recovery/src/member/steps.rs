@@ -321,6 +321,7 @@ pub fn stage(
     let received = received_db_path(&fence);
     let mut options = with_host_defaults(local, options);
     options.source.get_or_insert_with(|| received.clone());
+    options.loss = rekindle_ops::source::LossOptions::DECIDED;
     options.target = TargetOptions {
         name: Some(local.name.clone()),
         initial_cluster: Some(initial_cluster.to_owned()),

@@ -405,6 +405,7 @@ fn restore_member(
         },
         store: storage_for_restore(&options.store),
         keys: options.keys.clone(),
+        loss: rekindle_ops::source::LossOptions::DECIDED,
         checks: SafetyCheckOptions {
             quota_backend_bytes: local.quota().or(options.quota_backend_bytes),
             ..SafetyCheckOptions::default()

@@ -5,6 +5,7 @@ use rekindle_etcd::InitialCluster;
 use rekindle_ops::restore::data_dir::{RESTART_NODES_ADVICE, RestoreOptions, restore};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::source::LossOptions;
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_os::text::escape_controls;
 use std::fmt::Write;
@@ -26,6 +27,7 @@ pub(super) fn write_member_dirs(
     })?;
     let backup =
         Backup::open(context, options, options.store.source_path(options.source.as_deref())?)?;
+    backup.omissions.ensure_accepted(options.data.accept_loss)?;
     let (source, source_wal_dir) = match &backup.directory {
         Some(data_dir) => (Some(data_dir.path.clone()), data_dir.wal.clone()),
         None => {
@@ -36,7 +38,10 @@ pub(super) fn write_member_dirs(
     let mut restore_options = RestoreOptions {
         source,
         source_wal_dir,
-        allow_wal_loss: options.data.allow_wal_loss,
+        loss: LossOptions {
+            accept_loss: options.data.accept_loss,
+            allow_wal_loss: options.data.allow_wal_loss,
+        },
         dry_run: options.dry_run,
         ..backup.restore_options(options)
     };

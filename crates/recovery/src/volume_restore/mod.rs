@@ -118,6 +118,8 @@ fn restore_options(request: &Request, source: &str, bump: Option<u64>) -> Restor
             Some("latest") => Some(UsersSource::Latest),
             _ => None,
         },
+        // The plan has refused the omissions.
+        loss: rekindle_ops::source::LossOptions::DECIDED,
         yes: true,
         ..RestoreOptions::default()
     }

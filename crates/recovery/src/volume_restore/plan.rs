@@ -55,6 +55,12 @@ pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Fail
         preview(context, &options)
     });
     let found = found?;
+    found.omissions.ensure_accepted(request.accepts_loss).map_err(|failure| {
+        failure.remedy(
+            "create a new EtcdRestore with an exact spec.point, or with spec.overrides.acceptLoss to \
+             continue without this data",
+        )
+    })?;
     ensure_can_verify(context, request, &found)?;
     let time = found.time.and_then(|time| Timestamp::from_millisecond(time.0).ok());
     let resolved = Backup {
@@ -192,7 +198,8 @@ fn certificate_warning(has_auth: bool, has_user: bool) -> Option<String> {
 }
 
 fn loss_warnings(found: &Preview, live_revision: Option<i64>) -> Vec<String> {
-    let lost = found.later_changes.iter().map(|changes| format!("not restored: {changes}"));
+    let lost = found.omissions.descriptions().chain(found.later_changes.iter().cloned());
+    let lost = lost.map(|changes| format!("not restored: {changes}"));
     let mut warnings: Vec<_> = lost.collect();
     let revision = found.facts.revision().get();
     let archived = found.archive_revision.map_or(revision, Revision::get);

@@ -12,8 +12,8 @@ use rekindle_archive::points::Position;
 use rekindle_config::parse_duration;
 use rekindle_operator::released_text::{RefusalPart, StoredRefusal};
 use rekindle_operator::resources::{
-    EtcdRestore, EtcdRestoreSpec, RestoreMember, RestorePhase, RestorePlan, RestorePoint,
-    RestoreSource, RestoreStatus, StatefulSetRef,
+    EtcdRestore, EtcdRestoreSpec, RestoreMember, RestoreOverrides, RestorePhase, RestorePlan,
+    RestorePoint, RestoreSource, RestoreStatus, StatefulSetRef,
 };
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
@@ -54,8 +54,9 @@ pub(crate) struct RestoreArgs {
     /// Replace only the member of this pod, with a copy of the data from the other members.
     #[arg(long, value_name = "POD", conflicts_with_all = ["to_time", "to_revision", "latest", "point", "storage", "snapshot", "allow_live_cluster", "reset_root_password"])]
     pub member: Option<String>,
-    /// Replace the member even if it has writes that the cluster lacks.
-    #[arg(long, requires = "member")]
+    /// Restore even if the result lacks data that the storage has. With --member, replace the member
+    /// even if it has writes that the cluster lacks.
+    #[arg(long)]
     pub accept_loss: bool,
     /// Namespace of the StatefulSet [default: that of --namespace]
     #[arg(long, value_name = "NAME")]
@@ -190,6 +191,8 @@ fn restore_spec(args: &RestoreArgs) -> Result<EtcdRestoreSpec, Failure> {
             storage: args.storage.clone(),
             snapshot: args.snapshot.clone(),
         },
+        overrides: (args.accept_loss && member.is_none())
+            .then(|| RestoreOverrides { accept_loss: true, ..RestoreOverrides::default() }),
         member,
         point: restore_point(args)?,
         allow_live_cluster: args.allow_live_cluster,

@@ -170,7 +170,7 @@ impl Scene {
                 let journals = fs::read_dir(self.path(host)).unwrap().map(|it| it.unwrap().path());
                 let mut journals = journals.filter(|path| path.extension().is_none());
                 journals.any(|path| {
-                    matches!(Journal::newest_in(&path, now()), Ok(Some(it)) if it.last.get() == last)
+                    matches!(Journal::newest_in(&path), Ok(Some(it)) if it.last.get() == last)
                 })
             };
             while !has_last() {

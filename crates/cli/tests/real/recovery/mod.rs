@@ -27,6 +27,7 @@ mod lies;
 mod member_ids;
 mod membership;
 mod new_hosts;
+mod omissions;
 mod one_command;
 mod outage;
 mod outcomes;

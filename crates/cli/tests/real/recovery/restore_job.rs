@@ -57,6 +57,7 @@ impl Jobs {
             owner: None,
             is_user_assigned: false,
             accept_auth_from: None,
+            accepts_loss: false,
             quota_bytes: None,
             etcd_version: None,
             bump_revision: None,

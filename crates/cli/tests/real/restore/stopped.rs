@@ -86,11 +86,14 @@ fn reports_missing_external_wal() {
         .start();
     source.etcdctl(["put", "a", "1"]);
     source.member(0).kill();
-    let plan = |more: &[&str]| {
+    let plan = |code, more: &[&str]| {
         let flags = [&["--dry-run"], more].concat();
-        done(restore_alone(source.member(0).data_dir(), &Sites::new(Members(1)), &flags))
+        let sites = Sites::new(Members(1));
+        crate::harness::exits(code, restore_alone(source.member(0).data_dir(), &sites, &flags))
+            .stdout
     };
-    assert!(plan(&[]).contains("the member's WAL is missing"));
-    let told = plan(&[&format!("--source-wal-dir={}", wal_dir.display())]);
+    assert!(plan(4, &[]).contains("the member's WAL is missing"));
+    plan(0, &["--allow-wal-loss"]);
+    let told = plan(0, &[&format!("--source-wal-dir={}", wal_dir.display())]);
     assert!(told.contains("will be applied") && !told.contains("WAL is missing"), "{told}");
 }

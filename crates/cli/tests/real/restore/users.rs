@@ -120,7 +120,7 @@ fn restore_does_not_regrant_revoked_access() {
     assert!(told.contains("user name is empty"), "{told}");
     assert_eq!(restored.etcdctl(["get", "key", "--print-value-only"]), "before\n");
 
-    // An export keeps the restore point's users and warns, or uses the latest users on request.
+    // An export needs the same choice.
     let export = |name: &str, more: &[&str]| {
         let (file, to) = (place.path().join(name), format!("--to-revision={open}"));
         let args = ["archive", "export", archive.to_str().unwrap(), file.to_str().unwrap(), &to];
@@ -130,8 +130,9 @@ fn restore_does_not_regrant_revoked_access() {
         done(restore_alone(&file, &sites, &[]));
         (String::from_utf8(output.stderr).unwrap(), sites)
     };
-    let (told, sites) = export("point.db", &[]);
-    assert!(told.contains("before authentication was enabled"), "{told}");
+    let (file, to) = (place.path().join("refused.db"), format!("--to-revision={open}"));
+    failed(4, ["archive", "export", archive.to_str().unwrap(), file.to_str().unwrap(), &to]);
+    let (_, sites) = export("point.db", &["--accept-auth-from=point"]);
     let exported = Cluster::with(Version::LATEST).on(sites).start();
     assert_eq!(exported.etcdctl(["get", "key", "--print-value-only"]), "before\n");
     let (told, sites) = export("latest.db", &["--accept-auth-from=latest"]);

@@ -191,21 +191,22 @@ fn check_reuse_of_a_location(setup: &Setup, source: &str) {
     }
 }
 
-/// A restore warns if only the newest base backup and its data were deleted.
+/// A restore is refused if only the newest base backup and its data were deleted.
 fn check_deletion_of_newest_backup(setup: &Setup) {
-    let warns = |name: &str| {
+    let restore = |name: &str| {
         let mut restore = setup.reader(&["restore", ARCHIVE, "--latest", "--allow-live-peers"]);
         restore.args(["--data-dir", &setup.path(name), "--spool", &setup.path("spool")]);
-        failed(0, &mut restore).contains("newer backups were deleted")
+        restore
     };
-    assert!(!warns("complete"));
+    done(restore("complete"));
     let before = setup.keys();
     setup.cluster.etcdctl(["put", "a", "6"]);
     done(setup.writer(&["save", ARCHIVE]));
     for key in setup.keys().iter().filter(|key| !before.contains(key)) {
         setup.server.signed_request("DELETE", &format!("/locked/{key}"), &[], "");
     }
-    assert!(warns("shortened"));
+    assert!(failed(4, restore("shortened")).contains("newer backups were deleted"));
+    done(restore("shortened").arg("--accept-loss"));
 }
 
 /// A name has the first valid content that it got after its last deletion.

@@ -7,6 +7,7 @@ mod kubernetes;
 pub mod later_changes;
 mod local;
 mod note;
+mod omissions;
 mod options;
 pub mod peer_urls;
 mod peers;
@@ -20,14 +21,13 @@ mod target;
 #[cfg(test)]
 mod tests;
 mod transfer;
-mod v2_keys;
 
-use crate::access::spool::Spool;
 use crate::local_etcd::LocalEtcd;
+use crate::restore::opening::{JournalUse, open_for_restore};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::runtime::time::{self, format_time, now};
-use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
+use crate::runtime::time;
+use crate::source::{AuthPolicy, Omission, Source, SourceKind, SourceOptions, at_rest};
 pub use copy::Original;
 pub use highest_revision::bump_of_older_releases;
 pub(crate) use history::CompactedSource;
@@ -40,14 +40,10 @@ pub use prepared::max_database_size;
 pub(crate) use prepared::page_layout;
 pub use preview::{Preview, preview};
 use quota::Quota;
-use rekindle_archive::JournalEntry;
-use rekindle_capture::archive_journals;
 use rekindle_datadir::{Place, RealDisk, check_resume, plan_roll_back, resume, roll_back};
 use rekindle_etcd::restore::SourceFacts;
-use rekindle_os::command::ShellCommand;
 use rekindle_os::gentle::DiskUse;
 use report::PlanFormatter;
-pub(crate) use report::wal_loss_warnings;
 pub use rosters::{distinct_voters, rosters};
 use std::path::Path;
 use target::{RestoreSettings, TargetDirectories};
@@ -56,9 +52,6 @@ pub use transfer::{BuiltDatabase, build_for_transfer, check_transfer, write_for_
 
 /// Maximum number of attempts if the restore point is pruned or replaced during the restore.
 const MAX_ATTEMPTS: usize = 3;
-/// Age in milliseconds after which a journaled change that is missing from the archive no longer
-/// counts as being uploaded.
-const UPLOAD_GRACE_MS: i64 = 60_000;
 
 /// Restores a backup, or resumes or rolls back an earlier restore. Prints the plan and the result.
 /// Returns the manual steps that remain after a restore. A caller that does them itself must not print them.
@@ -79,6 +72,7 @@ pub fn restore(context: &Context, options: &RestoreOptions) -> Result<Option<Str
     loop {
         let source = open_source(context, options)?;
         attempts_left -= 1;
+        separate_hosts::announce_moved_point(context, &source, &settings);
         match restore_from(context, options, &source, &settings, local) {
             Err(failure) if attempts_left > 0 && source.is_removed_from_archive() => {
                 context.warn(&failure.message);
@@ -103,7 +97,8 @@ fn open_source(context: &Context, options: &RestoreOptions) -> Result<Source, Fa
         point: Some(&options.point),
         auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
     };
-    Source::open_any(context, &path, options.source_wal_dir.as_deref(), &access)?
+    let journal_use = JournalUse::of_restore(options.copy, options.dry_run);
+    open_for_restore(context, &path, options.source_wal_dir.as_deref(), &access, journal_use)?
         .with_wal_applied(context, options.spool.directory())
 }
 
@@ -168,8 +163,15 @@ fn restore_from(
         _ => None,
     };
     let mut host_warnings = local::warnings(context, options, settings, local);
-    host_warnings.extend(v2_keys::warning(source, &prepared.targets, local));
-    host_warnings.extend(crate::source::at_rest::restore_warning(context, source));
+    let mut omissions = omissions::of_restore(source, &prepared)?;
+    let missing_key = at_rest::restore_warning(context, source);
+    // A directory that replaces none may be for another API server than this host's.
+    if local.is_some() || prepared.replaced.contains(&true) {
+        let remedy = "Add the key, and run this command again";
+        omissions.extend(missing_key.map(|finding| Omission::new(finding, remedy)));
+    } else {
+        host_warnings.extend(missing_key);
+    }
     let formatter = PlanFormatter {
         source,
         facts: &prepared.facts,
@@ -184,15 +186,13 @@ fn restore_from(
         history: &prepared.history,
         quota: prepared.quota,
         host_warnings,
+        omissions: &omissions,
     };
     context.print(&formatter.render())?;
-    let has_newer = warn_if_journal_is_newer(context, options, source);
     if let Some(refusal) = prepared.refusal {
         return Err(refusal);
     }
-    if !options.allow_wal_loss {
-        source.ensure_no_wal_loss(&prepared.facts)?;
-    }
+    source.ensure_accepted(omissions, options.loss)?;
     if !options.checks.allow_live_peers {
         let reuses_ids = report::reuses_ids(&prepared.facts, &prepared.plan);
         peers::check(&prepared.plan.cluster, reuses_ids, &prepared.targets, settings, source)?;
@@ -204,8 +204,6 @@ fn restore_from(
         context.confirm(
             "The existing data directory will be renamed and replaced with the restored data.",
         )?;
-    } else if has_newer && !options.yes {
-        context.confirm("Changes that exist only in this host's journal will not be restored.")?;
     }
     let places = prepared.targets.iter().map(|target| &target.place);
     let written: Vec<_> = places.flat_map(local::written_directories).collect();
@@ -223,38 +221,6 @@ fn restore_from(
         steps += &format!("then: {RESTART_ADVICE}\n");
     }
     Ok(Some(steps))
-}
-
-/// Warns if this host's journal has newer changes than the archive, as happens if the archive was
-/// unreachable when the cluster was lost. Returns whether the user must confirm leaving them out.
-fn warn_if_journal_is_newer(context: &Context, options: &RestoreOptions, source: &Source) -> bool {
-    let (SourceKind::Base(base), Ok(spool)) =
-        (&source.kind, Spool::new(context, options.spool.directory(), "any"))
-    else {
-        return false;
-    };
-    let cluster = base.entry.header.facts.cluster;
-    let is_newer = |journal: &JournalEntry| {
-        journal.source.cluster == cluster && journal.last > base.revision()
-    };
-    let journals = archive_journals(spool.directory(), base.archive.id(), now()).into_iter();
-    let unarchived = journals.filter(is_newer).max_by_key(|journal| journal.last);
-    let unarchived = unarchived.filter(|_| base.describe_later_changes().is_none());
-    if let Some(newest) = &unarchived {
-        let capture = ShellCommand::rekindle("capture")
-            .flag("--archive", base.archive.store().location())
-            .optional_flag("--spool", options.spool.directory().map(Path::display));
-        context.warn(format!(
-            "the archive lacks the newest changes. This host's journal has changes up to revision \
-             {} ({}) that were not yet uploaded. To include them, run {} before you restore. That \
-             command works even if the cluster is down",
-            newest.last,
-            format_time(newest.state_at),
-            context.suggest(capture)
-        ));
-    }
-    // Very recent changes may still be uploading, and need no confirmation.
-    unarchived.is_some_and(|journal| now().0.saturating_sub(journal.state_at.0) > UPLOAD_GRACE_MS)
 }
 
 /// Restores a single-member cluster for a drill, with a private peer URL and no printed plan.

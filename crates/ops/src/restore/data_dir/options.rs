@@ -4,6 +4,7 @@ use crate::local_etcd::manifest::KUBEADM_PATH;
 use crate::runtime::options::{
     PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, choice_parser, users_source_parser,
 };
+use crate::source::LossOptions;
 use clap::Args;
 use clap::builder::{PossibleValue, TypedValueParser};
 use rekindle_archive::UsersSource;
@@ -39,10 +40,9 @@ pub struct RestoreOptions {
     /// WAL directory of the source, if the source is a data directory with a separate WAL.
     #[arg(long, value_name = "DIR")]
     pub source_wal_dir: Option<PathBuf>,
-    /// Continue if the source is a data directory whose WAL is corrupt or incomplete. The entries
-    /// that cannot be read are lost, and may include acknowledged writes.
-    #[arg(long)]
-    pub allow_wal_loss: bool,
+    /// The losses that the user accepts.
+    #[command(flatten)]
+    pub loss: LossOptions,
     /// Restore a copy that will run beside the original cluster, for example in staging. The
     /// restore is refused if a member has the original's data or peer URL.
     #[arg(long, conflicts_with_all = ["rollback", "resume"])]

@@ -6,7 +6,7 @@ use super::target::RestoreSettings;
 use super::{open_source, planned_history};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use crate::source::SourceKind;
+use crate::source::{Omissions, SourceKind};
 use rekindle_archive::format::header::Moment;
 use rekindle_bolt::Scan;
 use rekindle_etcd::restore::{Bump, SourceFacts};
@@ -27,6 +27,8 @@ pub struct Preview {
     pub archive_revision: Option<Revision>,
     /// Descriptions of what the archive holds after the restore point.
     pub later_changes: Vec<String>,
+    /// The data that the source visibly has, and that the restored cluster would lack.
+    pub omissions: Omissions,
     /// Whether the source has leases.
     pub has_leases: bool,
     /// Whether the source holds a Kubernetes cluster.
@@ -80,6 +82,7 @@ pub fn preview(context: &Context, options: &RestoreOptions) -> Result<Preview, F
         bump,
         archive_revision,
         later_changes: later_changes.collect(),
+        omissions: source.omissions()?,
         has_leases,
         is_kubernetes: kubernetes,
         users: backend.users()?,

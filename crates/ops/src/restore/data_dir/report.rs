@@ -9,9 +9,8 @@ use crate::inspect::status::{alarm_name, compatibility_line};
 use crate::runtime::text;
 use crate::runtime::text::group_digits;
 use crate::runtime::time::format_time;
-use crate::source::{AppliedState, Source, SourceKind, WalFault};
+use crate::source::{Omissions, Source, SourceKind};
 use rekindle_datadir::{Ended, Place, Restored, Target, Undo};
-use rekindle_etcd::replay::Outcome;
 use rekindle_etcd::restore::{AlarmAction, BumpRequest, LeaseAction, Plan, UNKNOWN_LEASE_S};
 use rekindle_etcd::{Facts, Revision};
 use rekindle_os::command::{ShellCommand, quote_for_display};
@@ -40,6 +39,7 @@ pub(crate) struct PlanFormatter<'a> {
     pub quota: Quota,
     /// Warnings about this host's deployment and data directories.
     pub host_warnings: Vec<String>,
+    pub omissions: &'a Omissions,
 }
 
 impl PlanFormatter<'_> {
@@ -105,6 +105,10 @@ impl PlanFormatter<'_> {
                     "will be removed; the keys attached to them will be kept".to_owned(),
                 ));
             }
+        }
+        let omitted: Vec<_> = self.omissions.descriptions().collect();
+        if !omitted.is_empty() {
+            rows.push(("data loss", omitted.join("\n")));
         }
         let warnings = self.warnings();
         if !warnings.is_empty() {
@@ -253,7 +257,6 @@ impl PlanFormatter<'_> {
                     .into(),
             );
         }
-        warnings.extend(wal_loss_warnings(self.source, self.facts));
         warnings.extend(self.host_warnings.iter().cloned());
         warnings
     }
@@ -298,40 +301,6 @@ impl PlanFormatter<'_> {
         let is_earlier = || matches!(&self.source.kind, SourceKind::Base(base) if base.describe_later_changes().is_some());
         Some(newest).filter(|(_, seen)| *seen > self.plan.revision && !is_earlier())
     }
-}
-
-/// Warnings about writes in the source member's WAL that cannot be applied.
-pub(crate) fn wal_loss_warnings(source: &Source, facts: &Facts) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if let SourceKind::DataDir(log) = &source.kind {
-        let applied = AppliedState::of(facts);
-        let fault = log.fault(&applied);
-        warnings.extend(fault.as_ref().map(|fault| match fault {
-            WalFault::Missing => {
-                format!("{fault}, so writes that were only in the WAL will be lost. If the WAL is in another directory, set --source-wal-dir")
-            }
-            _ if log.loss(&applied).is_none() => {
-                format!("{fault}. The database already has these entries")
-            }
-            _ => format!("{fault}. Writes that cannot be read from the WAL will be lost, even if they were committed"),
-        }));
-        let outcome = source.replayed.as_ref().map(|wal| wal.outcome);
-        if let Some(Outcome { not_applied: not_applied @ 1.., stop: Some(stop), .. }) = outcome {
-            let start = match fault {
-                Some(_) => "",
-                None => {
-                    "\nTo keep these writes, start etcd on the source directory, stop it, and \
-                     restore again"
-                }
-            };
-            warnings.push(format!(
-                "{} at the end of the WAL will be lost, and may include acknowledged writes. \
-                 Cause: {stop}{start}",
-                text::count(not_applied, "entry")
-            ));
-        }
-    }
-    warnings
 }
 
 /// Formats the first [`MAX_KEYS_SHOWN`] keys and the number of remaining ones.
@@ -402,6 +371,10 @@ pub(crate) fn next_steps(source: &Source, plan: &Plan, targets: &[Target]) -> St
     if others > 0 {
         let hosts = if others == 1 { "host".to_owned() } else { format!("{others} hosts") };
         let point = match &source.kind {
+            SourceKind::Base(base) if source.is_moved_by_journal => format!(
+                "exactly this restore point, also on the hosts that are restored already: {}",
+                quote_for_display(&base.timeline_argument())
+            ),
             // A relative time or `latest` could select a different restore point on each host.
             SourceKind::Base(base) => {
                 format!("exactly this restore point: {}", quote_for_display(&base.exact_argument()))

@@ -5,6 +5,7 @@ use super::options::RestoreOptions;
 use super::rosters::{distinct_voters, rosters};
 use super::target::{RestoreSettings, TargetDirectories};
 use crate::local_etcd::LocalEtcd;
+use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text;
 use crate::source::point::parse_selector;
@@ -25,6 +26,26 @@ fn name_or_placeholder(id: u64, name: &str) -> String {
     if name.is_empty() { format!("{PLACEHOLDER_PREFIX}{id:x}") } else { name.to_owned() }
 }
 
+/// Whether the cluster has other members, which are restored on their own hosts.
+fn is_one_of_several(settings: &RestoreSettings) -> bool {
+    matches!(settings.directories, TargetDirectories::One { .. })
+        && settings.initial_cluster.iter().count() > 1
+}
+
+/// Names the point for all hosts as soon as an upload has moved it, because the restore may still fail.
+pub(super) fn announce_moved_point(context: &Context, source: &Source, settings: &RestoreSettings) {
+    if let SourceKind::Base(point) = &source.kind
+        && source.is_moved_by_journal
+        && is_one_of_several(settings)
+    {
+        context.info(format!(
+            "the upload has moved the restore point. Restore every host from {}, also the hosts \
+             that are restored already",
+            quote_for_display(&point.timeline_argument())
+        ));
+    }
+}
+
 /// Refuses a restore that the other hosts would not repeat identically.
 pub(super) fn check(
     options: &RestoreOptions,
@@ -37,10 +58,8 @@ pub(super) fn check(
     {
         ensure_lists_all_members(source, &settings.initial_cluster, local)?;
     }
-    let is_one_of_several = matches!(settings.directories, TargetDirectories::One { .. })
-        && settings.initial_cluster.iter().count() > 1;
     match (&source.kind, relative_time(options)) {
-        (SourceKind::Base(base), Some(age)) if is_one_of_several => {
+        (SourceKind::Base(base), Some(age)) if is_one_of_several(settings) => {
             let revision = base.revision();
             let message = format!(
                 "the relative time {age} can select a different restore point on each host (here, revision {revision}). All members must be restored to the same revision"

@@ -85,6 +85,9 @@ pub fn with_safe_command_first(context: &Context, failure: Failure, given: &[Str
     let Some(remedy) = failure.remedy.clone() else { return failure };
     let Some(subject) = leading_subject(&remedy, &pieces(given)) else { return failure };
     let sources = context.opened_sources();
+    let is_about_source = sources.iter().any(|source| failure.path.as_ref() == Some(&source.path));
+    let subject =
+        if is_about_source && subject == Subject::Cluster { Subject::Backup } else { subject };
     let backup = sources.first().filter(|source| sources.len() == 1 && !source.is_stdin());
     let backup = backup.map(|source| source.path.display().to_string());
     let (safe, location) = match (subject, context.only_archive(), backup) {

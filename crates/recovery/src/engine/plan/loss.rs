@@ -1,12 +1,14 @@
 //! The writes that a plan gives up, from comparisons of the copies' positions.
 
 use super::{Claim, Description, Draft, Kind, Planner, Source, Step, Stop, member_source_label};
+use crate::engine::Backup;
 use crate::engine::goal::Intent;
 use crate::engine::survey::{Answer, Comparison, CopyId, Question, Surplus};
 use crate::member::data_dir::DataDirState;
 use crate::member::{NewerKeyCounts, StateAfterUndo};
 use rekindle_archive::position::Relation;
 use rekindle_ops::runtime::text::object_counts;
+use rekindle_ops::source::{Omissions, v2_keys};
 use rekindle_os::text::escape_controls;
 use std::fmt::Write;
 
@@ -26,6 +28,15 @@ impl Loss {
 }
 
 impl Planner<'_> {
+    /// The data that `backup` or a host visibly has, and that a restore would lack.
+    pub(super) fn omissions(&self, backup: Option<&Backup>) -> Omissions {
+        let mut omissions = backup.map(|backup| backup.omissions.clone()).unwrap_or_default();
+        let mut hosts = self.survey.reports().filter(|_| !self.goal.options.copy);
+        let holder = hosts.find(|host| host.data.as_ref().is_some_and(|data| data.has_v2_keys));
+        omissions.extend(holder.map(|host| v2_keys::omission(escape_controls(&host.name))));
+        omissions
+    }
+
     pub(super) fn compare(&self, copy: CopyId, other: CopyId) -> Result<Comparison, Stop> {
         // One comparison serves both directions.
         if copy == CopyId::Backup {

@@ -319,12 +319,16 @@ impl Plan {
 }
 
 impl Source {
-    /// See [`Backup::missing_key`].
-    fn missing_key(&self) -> Option<&str> {
+    fn backup(&self) -> Option<&Backup> {
         match self {
-            Self::Backup(backup) => backup.missing_key.as_deref(),
+            Self::Backup(backup) => Some(backup),
             Self::Host(_) => None,
         }
+    }
+
+    /// See [`Backup::missing_key`].
+    fn missing_key(&self) -> Option<&str> {
+        self.backup()?.missing_key.as_deref()
     }
 }
 

@@ -43,6 +43,8 @@ reasons! {
     NoData,
     /// The only source is a salvage with loss.
     LossySalvage,
+    /// The restored data would lack data that the source or a host has.
+    Omission,
     /// A part of the source's WAL cannot be applied.
     UnappliedWal,
     /// A member's corrupt WAL may be newer than the source.

@@ -373,6 +373,8 @@ impl Planner<'_> {
         if let Source::Backup(backup) = source {
             text.extend(self.before_rebuild_warning(backup).map(Description::warning));
         }
+        let omissions = self.omissions(source.backup());
+        text.extend(omissions.descriptions().map(|omitted| format!("  data loss: {omitted}\n")));
         text.extend(source.missing_key().map(|why| format!("  warning: {why}\n")));
         for (name, missing) in survey.lack_of_room(goal).unwrap_or_default() {
             let _ = writeln!(

@@ -9,6 +9,7 @@ use rekindle_etcd::Revision;
 use rekindle_ops::restore::data_dir::{
     KeepHistory, Original, RestoreOptions, is_kubernetes, later_changes, max_database_size,
 };
+use rekindle_ops::restore::opening::{JournalUse, open_for_restore};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::PointOptions;
@@ -96,7 +97,8 @@ impl Backup {
             auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
         };
         let wal = options.data.source_wal_dir.clone();
-        let source = Source::open_any(context, &path, wal.as_deref(), &access)?;
+        let journal_use = JournalUse::of_restore(options.copy, options.dry_run);
+        let source = open_for_restore(context, &path, wal.as_deref(), &access, journal_use)?;
         if !options.data.skip_hash_check {
             source.require_hash()?;
         }
@@ -107,6 +109,7 @@ impl Backup {
         let original = options.copy.then(|| Original::of(&source)).transpose()?;
         let voters = if options.copy { Vec::new() } else { VotersAt::from_source(&source)? };
         let missing_key = rekindle_ops::source::at_rest::restore_warning(context, &source);
+        let omissions = source.omissions()?.without_wal();
         let name = path.display().to_string();
         if let SourceKind::Base(base) = &source.kind {
             let location = name.rsplit_once('@').map_or(&*name, |it| it.0);
@@ -120,6 +123,7 @@ impl Backup {
                 size_max,
                 is_kubernetes,
                 missing_key,
+                omissions,
                 marks: facts.marks,
                 is_salvaged: false,
                 time: Some(time),
@@ -149,6 +153,7 @@ impl Backup {
                 size_max,
                 is_kubernetes,
                 missing_key,
+                omissions,
                 marks: facts.marks,
                 restore,
                 voters,
@@ -182,6 +187,7 @@ impl Backup {
             size_max,
             is_kubernetes,
             missing_key,
+            omissions,
             marks: facts.marks,
             restore,
             voters,

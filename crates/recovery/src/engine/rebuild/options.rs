@@ -59,6 +59,9 @@ pub struct RebuildOptions {
     /// access that was later revoked
     #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
     pub accept_auth_from: Option<UsersSource>,
+    /// Continue although the restored cluster lacks data that the archive or this host has
+    #[arg(long)]
+    pub accept_loss: bool,
     /// Timeout for each component to become ready, including the download of its image
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5m")]
     pub ready_timeout: Duration,
@@ -210,6 +213,7 @@ impl RebuildOptions {
                 remote_command: self.remote_command.clone(),
                 ..HostOptions::default()
             },
+            dry_run: self.dry_run,
             compact: self.compact,
             bump_revision: self.bump_revision,
             mark_compacted: self.mark_compacted,
@@ -246,6 +250,7 @@ impl RebuildOptions {
         self.with_archive_access(command)
             .args(self.accept_auth_from.suggested_flags())
             .args(self.allow_live_peers.then_some("--allow-live-peers"))
+            .args(self.accept_loss.then_some("--accept-loss"))
             .args(self.compact.then_some("--compact"))
             .optional_flag("--bump-revision", self.bump_revision)
             .args(self.mark_compacted.then_some("--mark-compacted"))

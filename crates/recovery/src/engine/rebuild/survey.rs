@@ -97,6 +97,10 @@ impl SiteSurvey {
             )?,
             None => world.open_backup(options.archive.as_ref(), &options.point, &running)?,
         };
+        // A replacement restores no etcd data, and a rebuild that has begun has passed this check.
+        if name.is_none() && begun.is_none() {
+            backup.omissions.ensure_accepted(options.accept_loss)?;
+        }
         let exact = backup.exact_point().unwrap_or_default();
         let point = exact.rsplit('@').next().unwrap_or_default().to_owned();
         let old =

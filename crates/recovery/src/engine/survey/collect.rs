@@ -338,20 +338,21 @@ impl Survey {
         ui: &Context,
         goal: &Goal,
     ) -> Result<(), Failure> {
-        let delivered = for_each(world, &self.select(|host| host.has_journal), |at| {
-            let host = &self.hosts[*at].host;
-            let name = host.name();
-            if goal.options.dry_run {
-                ui.info(format!(
+        let delivered =
+            for_each(world, &self.select(|host| host.has_journal && !goal.options.copy), |at| {
+                let host = &self.hosts[*at].host;
+                let name = host.name();
+                if goal.options.dry_run {
+                    ui.info(format!(
                     "{name}: continuous backup has buffered writes on this host that the archive \
                      lacks. A real recovery will upload them first, and will lose less than \
                      this plan shows"
                 ));
-                return Ok(());
-            }
-            ui.info(format!("{name}: uploading backup data that is not in the archive yet"));
-            world.inspect(host, &HostStep::Deliver).map(drop)
-        });
+                    return Ok(());
+                }
+                ui.info(format!("{name}: uploading backup data that is not in the archive yet"));
+                world.inspect(host, &HostStep::Deliver).map(drop)
+            });
         all_or_first_failure(ui, delivered).map(drop)
     }
 }

@@ -8,6 +8,7 @@ use super::serving::{
     unknown_service,
 };
 use crate::advice::flags::flag;
+use crate::engine::Backup;
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::{Answer, ArchiveComparison, CopyId, Question, Service, SurveyedHost};
 use crate::etcd_calls::{Proof, Responder};
@@ -25,6 +26,12 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     match &draft.kind {
         Kind::Inspect => {
             cluster_does_not_serve(planner, draft)?;
+            if planner.restores(draft) {
+                nothing_is_omitted(
+                    planner,
+                    survey.backup().filter(|_| survey.is_backup_chosen(goal)),
+                )?;
+            }
             serving_history_is_the_backups(planner)
         }
         Kind::Start => {
@@ -33,6 +40,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         }
         Kind::Restore(source) => {
             no_source_may_be_newer(planner, source)?;
+            nothing_is_omitted(planner, source.backup())?;
             every_disk_was_read(planner)?;
             half_replaced::none_is_ahead(planner, draft)?;
             if !goal.accepts_loss()
@@ -311,6 +319,13 @@ fn no_source_may_be_newer(planner: Planner<'_>, source: &Source) -> Result<(), S
         command.purpose("recover the cluster from the source in the plan")
     ));
     Err(Objection { statement, ..Objection::new(Reason::SourceMayBeNewer, failure) }.into())
+}
+
+/// The restored data lacks nothing that `backup` or a host visibly has.
+fn nothing_is_omitted(planner: Planner<'_>, backup: Option<&Backup>) -> Result<(), Stop> {
+    planner.omissions(backup).ensure_accepted(planner.goal.accepts_loss()).map_err(|failure| {
+        Objection::new(Reason::Omission, failure).unless(Statement::AcceptLoss).into()
+    })
 }
 
 /// A disk that cannot be read now may have the newest data.

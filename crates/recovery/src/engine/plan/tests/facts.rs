@@ -228,6 +228,9 @@ pub(super) struct ArchiveFacts {
     /// Its values are encrypted with a key that the API server no longer has.
     #[arg(long)]
     pub old_key: bool,
+    /// This host has later writes that cannot be uploaded to it.
+    #[arg(long)]
+    pub omits: bool,
     /// A restore that is not compacted exceeds the quota.
     #[arg(long)]
     pub too_large: bool,

@@ -165,7 +165,12 @@ impl World for ScenarioWorld<'_> {
         let [likely, learners] = self.facts.roster(data);
         let voters = VoterSets { likely, learners, ..VoterSets::default() };
         let voters = (!self.goal.options.copy).then_some(VotersAt { revision, voters });
+        let mut omissions = rekindle_ops::source::Omissions::default();
+        let later =
+            || rekindle_ops::source::Omission::new("a journal has later writes", "Upload them");
+        omissions.extend((self.archive()?.omits && point.is_none()).then(later));
         Ok(Backup {
+            omissions,
             cluster: Some(data.cluster),
             highest_revision: data.revision,
             is_explicit: point.is_some() && !self.goal.options.data.unless_newer,
