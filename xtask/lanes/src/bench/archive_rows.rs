@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use xtask::etcd::Site;
 
-use super::data::QUOTA;
+use super::data::{KEEP_REVISION, QUOTA};
 use super::rows::{Input, Job, Maker, Row, Who, line, row};
 use super::series::Target;
 
@@ -183,7 +183,7 @@ impl Maker<'_> {
         let words = [&words[..], &["--bump-revision=1000000000", "--mark-compacted"]].concat();
         let mut peer = self.hot(Who::Peer, vec![line(&self.programs.etcdutl, &words)]);
         peer.input = Input::InPageCache(snapshot.into());
-        let jobs = [self.restoring(Who::Us, kept), peer];
+        let jobs = [self.restoring_with(Who::Us, kept, &[]), peer];
         let jobs = jobs.map(|job| Job { boots: Some(site.clone()), ..job });
         Row {
             targets: vec![Target::FasterThanPeer(2.5)],
@@ -197,8 +197,10 @@ impl Maker<'_> {
     /// Like `restore_log`, but restores to an in-memory directory so that the disk is not the bottleneck.
     pub fn restore_log_into(&self, memory: &Path, kept: &Kept, updates: u64) -> Row {
         let output = memory.join("restored").display().to_string();
-        let restore =
-            kept.reading(&self.programs.rekindle, &["restore", &kept.place, "--data-dir", &output]);
+        let restore = kept.reading(
+            &self.programs.rekindle,
+            &["restore", &kept.place, KEEP_REVISION, "--data-dir", &output],
+        );
         let before = vec![line("rm", &["-rf", &output])];
         let job = Job { before, input: kept.input(), ..self.hot(Who::Us, vec![restore]) };
         Row { jobs: vec![job], ..self.restore_log(RESTORE_LOG_IN_MEMORY, kept, updates) }
@@ -228,8 +230,12 @@ impl Maker<'_> {
     }
 
     fn restoring(&self, who: Who, kept: &Kept) -> Job {
+        self.restoring_with(who, kept, &[KEEP_REVISION])
+    }
+
+    fn restoring_with(&self, who: Who, kept: &Kept, flags: &[&str]) -> Job {
         let output = self.output();
-        let words = ["restore", &kept.place, QUOTA, "--data-dir", &output];
+        let words = [&["restore", &kept.place, QUOTA, "--data-dir", &output], flags].concat();
         let command = kept.reading(&self.programs.rekindle, &words);
         let mut job = self.hot(who, vec![command]);
         job.input = kept.input();

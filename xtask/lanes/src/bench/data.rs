@@ -17,6 +17,8 @@ const KEYS_PER_GB: f64 = 250_000.0;
 
 /// A quota of 16 GiB for etcd and `restore`, which is larger than any benchmark database. The default is 2 GiB.
 pub const QUOTA: &str = "--quota-backend-bytes=17179869184";
+/// Makes a restore write all key versions, as etcdutl does by default.
+pub const KEEP_REVISION: &str = "--bump-revision=0";
 
 /// Startup timeout. etcd reads the whole database when it starts.
 const START_WITHIN: Duration = Duration::from_secs(120);

@@ -1,5 +1,6 @@
 //! Compares the main commands on a database of etcd's recommended maximum size with the same commands on a smaller one.
 
+use super::data::KEEP_REVISION;
 use std::path::Path;
 use std::time::Instant;
 
@@ -101,7 +102,7 @@ impl Bench<'_> {
         drop(server);
 
         let input = Some(&*snapshot.path);
-        run(RESTORE, input, ours(&["restore", &file, "--data-dir", &output]))?;
+        run(RESTORE, input, ours(&["restore", &file, KEEP_REVISION, "--data-dir", &output]))?;
         let words = ["snapshot", "restore", &file, "--data-dir", &output];
         run(PEER, input, line(&programs.etcdutl, &words))?;
 
@@ -110,7 +111,7 @@ impl Bench<'_> {
         run(
             "restore of a base backup",
             input,
-            reading(&["restore", place, "--data-dir", &output]),
+            reading(&["restore", place, KEEP_REVISION, "--data-dir", &output]),
         )?;
         let verify = reading(&["archive", "verify", place, "--level", "proven"]);
         run("archive verify --level proven", input, verify)?;

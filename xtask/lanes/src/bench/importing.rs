@@ -53,6 +53,7 @@ impl Bench<'_> {
             &shown,
             "--allow-live-peers",
             data::QUOTA,
+            data::KEEP_REVISION,
             "--spool",
             &spool,
             "--data-dir",

@@ -14,7 +14,8 @@ part, commit and machine. Compare times only if the processor is the same. Recov
 
 ## Method
 
-Times cover whole processes. Each is the median of the timed runs, with the minimum and maximum in brackets. \
+Times cover whole processes. A restore of data that is not Kubernetes's has `--bump-revision 0`, unless its row names a bump. \
+Each is the median of the timed runs, with the minimum and maximum in brackets. \
 Rekindle and the tools it is compared with run in turn, after one warm-up run. Unless a section states otherwise, the \
 database has 400,000 keys of 2 KB (1.65 GB).";
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use xtask::etcd::{self, Site};
 
 use super::archive_rows::MEMORY_PER_LIVE_KEY;
-use super::data::Snapshot;
+use super::data::{KEEP_REVISION, Snapshot};
 use super::series::Target;
 
 /// One row of a results table.
@@ -128,7 +128,10 @@ impl Maker<'_> {
             words.extend(options.iter().map(|&option| option.to_owned()));
             words
         };
-        let (ours, peers) = (words(&["restore"]), words(&["snapshot", "restore"]));
+        let (mut ours, peers) = (words(&["restore"]), words(&["snapshot", "restore"]));
+        if !options.contains(&"--mark-compacted") {
+            ours.push(KEEP_REVISION.to_owned());
+        }
         vec![self.ours(&strs(&ours)), self.peers(&strs(&peers))]
     }
 
@@ -143,7 +146,7 @@ impl Maker<'_> {
         }
     }
 
-    /// Measures a restore with a revision bump, which is the default for a Kubernetes snapshot.
+    /// Measures a restore with a revision bump, which is Rekindle's default.
     pub fn restore_bumped(&self) -> Row {
         let jobs = self.restores(&["--bump-revision=1000000000", "--mark-compacted"]);
         Row {
@@ -183,7 +186,8 @@ impl Maker<'_> {
     pub fn restore_members(&self, members: &[Site]) -> Row {
         let (file, output) = (self.file(), self.output());
         let cluster = etcd::initial_cluster(members);
-        let words = ["restore", &file, "--members", &output, "--initial-cluster", &cluster];
+        let words =
+            ["restore", &file, KEEP_REVISION, "--members", &output, "--initial-cluster", &cluster];
         let each = members.iter().map(|site| {
             let (data_dir, peer_url) = (format!("{output}/{}", site.name), site.peer_url());
             let words = ["snapshot", "restore", &file, "--name", &site.name];

@@ -163,7 +163,9 @@ impl Round {
     fn restore(&mut self, saved: &str, members: &[Site], hash: &str) -> Result<u32> {
         let cluster = etcd::initial_cluster(members);
         let restore = |target| {
-            ["restore", saved, "--members", target, "--initial-cluster", &cluster, "--yes"]
+            // Only data without a bump has the source's HashKV.
+            let keep = "--bump-revision=0";
+            ["restore", saved, keep, "--members", target, "--initial-cluster", &cluster, "--yes"]
         };
         let began = Instant::now();
         self.rekindle(&restore("timed"))?;
