@@ -34,7 +34,9 @@ fn only_a_rollback_of_kubernetes_data_restarts_the_kubelets() {
         with_systemctl(&scene, scene.recover(&words))
     };
     done(scene.go_back("r1"));
-    assert!(!done(rollback("r1")).contains("kubelet"));
+    let text = done(rollback("r1"));
+    let result = text.split_once("Rolled back r1").unwrap().1;
+    assert!(result.contains("restart") && !text.contains("kubelet"), "{text}");
     assert_eq!(restarts(&scene), [""; 0]);
 
     scene.hosts.put("/registry/namespaces/default", "value");

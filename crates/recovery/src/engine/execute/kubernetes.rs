@@ -52,9 +52,13 @@ impl Executor<'_> {
         }
     }
 
-    /// What the user must restart after the rollback `plan`, if that concerns Kubernetes.
+    /// What the user must restart after the rollback `plan`.
     pub(super) fn restart_advice(&self, plan: &Plan) -> Option<String> {
-        plan.steps.iter().find(|step| matches!(step, Step::RestartKubelets(_)))?;
+        if !plan.steps.iter().any(|step| matches!(step, Step::RestartKubelets(_))) {
+            let advice = "A rollback lowers the revision. Clients that watch keys will miss all \
+                 changes until you restart them.";
+            return plan.expected.has_clients_ahead.then(|| advice.to_owned());
+        }
         let restarted = self.restarted_kubelets.join(", ");
         let is_restarted = self.survey.reports().all(|host| host.restarts_control_plane);
         let kubelets = if is_restarted && !restarted.is_empty() {

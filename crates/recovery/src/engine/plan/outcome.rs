@@ -20,6 +20,8 @@ pub(crate) struct Expected {
     pub revision: i64,
     /// The ID of a cluster that is no longer available.
     pub gone: Option<u64>,
+    /// Whether clients may have seen restored data, whose revision the cluster has not reached.
+    pub has_clients_ahead: bool,
 }
 
 /// The result of comparing a survey with an expected outcome.

@@ -55,27 +55,32 @@ impl Planner<'_> {
             }
         }
         let mut steps: Vec<_> = groups.into_values().map(Step::Release).collect();
-        if self.has_served_kubernetes() {
+        let has_clients_ahead = self.has_served();
+        let is_kubernetes =
+            |host: &SurveyedHost| host.restarts_control_plane || host.has_restored_kubernetes;
+        if has_clients_ahead
+            && survey.hosts.iter().any(|host| host.is_activated && is_kubernetes(host))
+        {
             let able = survey.select(|host| host.features.accepts(&HostStep::RestartKubelet));
             steps.push(Step::RestartKubelets(able));
         }
-        Ok(Draft::new(Kind::Rollback, steps, self.expect_previous()))
+        Ok(Draft::new(
+            Kind::Rollback,
+            steps,
+            Expected { has_clients_ahead, ..self.expect_previous() },
+        ))
     }
 
-    /// Whether Kubernetes's clients may have seen the restored data. They then wait for changes after its
+    /// Whether clients may have seen the restored data. They then wait for changes after its
     /// revision, which the old data has not reached. The old data is never edited, so they must restart.
-    fn has_served_kubernetes(&self) -> bool {
+    fn has_served(&self) -> bool {
+        let is_serving = self.survey.cluster.is_serving;
         let mut activated = self.survey.reports().filter(|host| host.is_activated);
-        let is_kubernetes = activated
-            .clone()
-            .any(|host| host.restarts_control_plane || host.has_restored_kubernetes);
-        is_kubernetes
-            && (self.survey.cluster.is_serving
-                || activated.any(|host| host.restored.as_ref().is_none_or(|it| it.has_served)))
+        activated.any(|host| is_serving || host.restored.as_ref().is_none_or(|it| it.has_served))
     }
 
-    /// The lines of a rollback's plan about Kubernetes's clients.
-    pub(super) fn kubelets_text(&self, draft: &Draft) -> String {
+    /// The lines of a rollback's plan about the clients that must restart.
+    pub(super) fn clients_text(&self, draft: &Draft) -> String {
         let step = draft.steps.iter().find(|step| matches!(step, Step::RestartKubelets(_)));
         let text = step.map(|step| {
             format!(
@@ -85,7 +90,10 @@ impl Planner<'_> {
                 self.describe(step)
             )
         });
-        text.unwrap_or_default()
+        let others = draft.expected.has_clients_ahead.then(|| {
+            "  the rollback lowers the revision, so you must restart the clients that watch keys\n".to_owned()
+        });
+        text.or(others).unwrap_or_default()
     }
 
     /// Moves the old data back on every host. No restored data is in place, so nothing can be lost.

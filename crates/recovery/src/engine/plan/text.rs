@@ -55,7 +55,7 @@ impl Planner<'_> {
             }
             Kind::Replace => self.replace_text(draft) + self.fixed_settings_text(draft),
             Kind::Rollback => {
-                self.rollback_text() + self.losses_text(draft) + self.kubelets_text(draft)
+                self.rollback_text() + self.losses_text(draft) + self.clients_text(draft)
             }
             Kind::RollbackReplace => {
                 let host = &self.survey.hosts[0];
