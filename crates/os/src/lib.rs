@@ -15,6 +15,7 @@ pub mod host_lock;
 pub mod hosts;
 pub mod panics;
 pub mod priority;
+pub mod private_sockets;
 pub mod provider;
 pub mod reload;
 pub mod removal;

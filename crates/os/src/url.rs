@@ -1,9 +1,8 @@
 //! Takes apart the URLs in etcd's flags and member list. The parts keep their spelling, and may
 //! contain placeholders that a general URL parser would reject.
 
-use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
-use std::{fmt, io};
+use std::fmt;
+use std::net::IpAddr;
 
 /// A URL of the form `http://HOST:PORT` or `https://HOST:PORT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,19 +64,6 @@ pub fn canonical_address(url: &str) -> String {
     }
 }
 
-/// A URL on which a temporary etcd can listen. A free port of 127.0.0.1 can be taken by any local connection before
-/// etcd binds it, so this uses a random loopback address if the system has it.
-///
-/// # Errors
-/// No loopback port can be bound.
-pub fn free_loopback_url() -> io::Result<String> {
-    let [second, third, fourth, ..] = RandomState::new().hash_one(()).to_le_bytes();
-    let own = Ipv4Addr::new(127, second.clamp(1, 254), third, fourth.clamp(2, 254));
-    let listener =
-        TcpListener::bind((own, 0)).or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
-    Ok(format!("http://{}", listener.local_addr()?))
-}
-
 /// The host of a URL or an endpoint, without the brackets of an IPv6 address.
 pub fn host_of(url: &str) -> &str {
     let address = authority(url).split('/').next().unwrap_or_default();
@@ -99,14 +85,6 @@ fn ip_address(host: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_free_url_stays_free_if_its_port_is_taken_on_localhost() {
-        let url = free_loopback_url().unwrap();
-        let address: std::net::SocketAddr = authority(&url).parse().unwrap();
-        let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, address.port()));
-        assert!(address.ip().is_loopback() && TcpListener::bind(address).is_ok(), "{url}");
-    }
 
     #[test]
     fn a_url_needs_an_http_scheme_and_a_port() {

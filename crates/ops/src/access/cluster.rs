@@ -56,10 +56,7 @@ pub fn connect(context: &Context, options: &ConnectOptions) -> Result<Connection
 }
 
 /// Builds a client for a temporary etcd, which has the cluster's users but no TLS.
-pub(crate) fn connect_without_tls(
-    context: &Context,
-    options: &ConnectOptions,
-) -> Result<Client, Failure> {
+pub fn connect_without_tls(context: &Context, options: &ConnectOptions) -> Result<Client, Failure> {
     let (config, _) = build_config(context, options, &env_var, None, context.cluster())?;
     Client::new(Config { tls: None, ..config }).map_err(explain)
 }

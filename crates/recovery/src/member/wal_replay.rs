@@ -6,12 +6,13 @@ use rekindle_etcd::raft::{Entry, EntryKind, HardState, promotion};
 use rekindle_etcd::replay::Replay;
 use rekindle_etcd::wal::Record;
 use rekindle_etcd::{MemberId, RaftIndex};
-use rekindle_ops::access::cluster::connect;
+use rekindle_ops::access::cluster::connect_without_tls;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_ops::source::{Source, SourceKind, find_database, read_wal};
 use rekindle_os::child::command_tied_to_parent;
+use rekindle_os::private_sockets::SocketDirectory;
 use rekindle_protocol::exit::Code;
 use std::fs::{File, Permissions};
 use std::io::{Seek, SeekFrom, Write};
@@ -105,7 +106,9 @@ fn replay_with_etcd(
     copy_files(&member_directory(data).join("snap"), &copy.join("member/snap"))?;
     copy_files(&wal_directory_of(data, wal), &copy.join("member/wal"))?;
     let last = commit_all(&copy.join("member/wal"), learner_id(source)?)?;
-    let (mut child, client_url) = start(etcd, &copy, directory.path())?;
+    let sockets = SocketDirectory::open(directory.path())
+        .map_err(|error| Failure::io("opening", directory.path(), &error))?;
+    let (mut child, client_url) = start(etcd, &copy, directory.path(), &sockets)?;
     let deadline = Instant::now() + ready_timeout.max(REPLAY_TIMEOUT_MIN);
     wait_until_serving(context, &mut child, client_url, directory.path(), deadline)?;
     terminate(&mut child)?;
@@ -174,25 +177,24 @@ fn copy_files(from: &Path, to: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Starts etcd on free loopback ports, and returns its client URL.
-fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, String), Failure> {
-    let free_url = || {
-        rekindle_os::url::free_loopback_url().map_err(|error| {
-            Failure::new(Code::Failed, format!("cannot find a free local port: {error}"))
-        })
-    };
-    let (client, peer) = (free_url()?, free_url()?);
+/// Starts etcd, and returns its client URL.
+fn start(
+    etcd: &Path,
+    data: &Path,
+    directory: &Path,
+    sockets: &SocketDirectory,
+) -> Result<(EtcdChild, String), Failure> {
+    // etcd has another working directory. A program without a directory is found in PATH.
+    let absolute =
+        |path| std::path::absolute(path).map_err(|error| Failure::io("resolving", path, &error));
+    let program = if etcd.components().count() > 1 { absolute(etcd)? } else { etcd.to_owned() };
     let path = directory.join("log");
     let log = File::create(&path).map_err(|error| Failure::io("creating", &path, &error))?;
-    let mut command = command_tied_to_parent(etcd);
-    // etcd exits if an inherited `ETCD_*` variable conflicts with a flag.
-    command.env_clear();
+    let mut command = command_tied_to_parent(&program);
+    let client = sockets.configure(command.env_clear(), "replay");
     // etcd 3.4 records its applied index only with a changed key or a raft snapshot.
     command.env("ETCD_SNAPSHOT_COUNT", "1");
-    command.args(["--name=replay", "--force-new-cluster", "--data-dir"]).arg(data);
-    command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-    command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-    command.args(["--initial-cluster", &format!("replay={peer}")]);
+    command.args(["--force-new-cluster", "--data-dir"]).arg(absolute(data)?);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let child = command.spawn().map_err(|error| Failure::io("starting", etcd, &error))?;
     Ok((EtcdChild(child), client))
@@ -208,7 +210,7 @@ fn wait_until_serving(
     let calls = context.calls()?;
     let endpoints = Some(client_url);
     let client =
-        connect(context, &ConnectOptions { endpoints, ..ConnectOptions::default() })?.client;
+        connect_without_tls(context, &ConnectOptions { endpoints, ..ConnectOptions::default() })?;
     loop {
         let response =
             calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;

@@ -122,3 +122,38 @@ fn the_temporary_etcd_has_no_capability() {
     assert!(sets.iter().any(|set| set.starts_with("CapAmb")), "{recorded}");
     assert!(sets.iter().all(|set| set.ends_with("0000000000000000")), "{recorded}");
 }
+
+/// The drill has a network without interfaces, in which etcd could not be reached over TCP. The spool's path is
+/// longer than a socket's address may be.
+#[test]
+fn the_temporary_etcd_listens_only_on_private_sockets() {
+    for version in Version::ALL {
+        let (cluster, place) = (Cluster::start(version, Members(1)), Place::new());
+        cluster.etcdctl(["put", "/shop/1", "x"]);
+        let (file, spool) = (place.path("snapshot.db"), place.path(&"long".repeat(40)));
+        done(["save", &file, "--endpoints", cluster.member(0).client_url()]);
+        let (etcd, recorded) = (place.path("etcd"), place.path("recorded"));
+        let script = format!(
+            "echo $(stat -c %a .) \"$@\" $(env | grep ^ETCD_) >{recorded}\nexec {} \"$@\"",
+            version.binary("etcd").display()
+        );
+        program(Path::new(&etcd), &script);
+        let mut drill = Command::new("unshare");
+        drill.args([
+            "--map-root-user",
+            "--net",
+            BINARY,
+            "drill",
+            &file,
+            "--probe=/shop/",
+            "-w=json",
+        ]);
+        drill.args(["--spool", &spool, "--etcd", &etcd]).clean_env().env("PATH", "/usr/bin:/bin");
+        drill.env("REKINDLE_LOCAL_ETCD", "none");
+        drill.env("ETCD_LISTEN_CLIENT_HTTP_URLS", "http://127.0.0.1:2379");
+        let report: Value = serde_json::from_str(&done(drill)).unwrap();
+        assert_eq!((&report["booted"], &report["writable"]), (&json!(true), &json!(true)));
+        let recorded = fs::read_to_string(recorded).unwrap();
+        assert!(recorded.starts_with("700 ") && !recorded.contains("http:"), "{recorded}");
+    }
+}

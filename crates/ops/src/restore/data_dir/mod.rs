@@ -43,6 +43,7 @@ use quota::Quota;
 use rekindle_datadir::{Place, RealDisk, check_resume, plan_roll_back, resume, roll_back};
 use rekindle_etcd::restore::SourceFacts;
 use rekindle_os::gentle::DiskUse;
+use rekindle_os::private_sockets::PEER_URL;
 use report::PlanFormatter;
 pub use rosters::{distinct_voters, rosters};
 use std::path::Path;
@@ -230,13 +231,12 @@ pub(crate) fn restore_for_drill(
     history: &CompactedSource<'_>,
     quota: u64,
     data_dir: &Path,
-    peer: &str,
 ) -> Result<u64, Failure> {
     let source = history.source;
     let options = RestoreOptions {
         target: TargetOptions {
             name: Some("drill".to_owned()),
-            initial_cluster: Some(format!("drill={peer}")),
+            initial_cluster: Some(format!("drill={PEER_URL}")),
             data_dir: Some(data_dir.to_owned()),
             ..TargetOptions::default()
         },

@@ -35,7 +35,7 @@ use rekindle_etcd::{HashKv, Revision};
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use report::DrillReport;
-use sandbox::{DrillDirectory, EtcdProcess, EtcdProgram, free_loopback_url};
+use sandbox::{DrillDirectory, EtcdProcess, EtcdProgram};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -143,11 +143,9 @@ fn restore_and_check(
     let suggest = |failure| source.suggest_intact_point(context, failure);
     let history = quota::select_history(context, options, &source, quota).map_err(suggest)?;
     let expected_hash = history.expected_hash().map_err(suggest)?;
-    let peer_url = free_loopback_url()?;
     let (data_dir, restore_started) = (directory.data_dir(), Instant::now());
     let restore = || {
-        restore_for_drill(context, &history, quota.unwrap_or(u64::MAX), &data_dir, &peer_url)
-            .map_err(suggest)
+        restore_for_drill(context, &history, quota.unwrap_or(u64::MAX), &data_dir).map_err(suggest)
     };
     let quota = quota::temporary_etcd_bytes(context, quota, restore()?);
     let restore_duration = restore_started.elapsed();
@@ -156,7 +154,7 @@ fn restore_and_check(
     let probes = &settings.probes;
     let results = match &program {
         Some(program) => {
-            let etcd = directory.start_etcd(program, &peer_url, quota)?;
+            let etcd = directory.start_etcd(program, quota)?;
             let checks = EtcdChecks { context, options, calls, probes };
             match checks.run(etcd, &expected_hash)? {
                 EtcdOutcome::Checked(results) => *results,

@@ -8,13 +8,11 @@ use rekindle_os::capabilities::{is_reachable_without_capabilities, spawn_without
 use rekindle_os::child::command_tied_to_parent;
 use rekindle_os::directory::{Directory, open_lock_file};
 use rekindle_os::gentle::{WorkFile, WriteLimit};
+use rekindle_os::private_sockets::SocketDirectory;
 use rekindle_protocol::exit::Code;
-use rustix::fs::{Mode, OFlags};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
-use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -23,18 +21,6 @@ const LOG_TAIL_BYTES: u64 = 2000;
 /// The copy of an etcd binary, relative to the drill's directory.
 const COPY: &str = "./etcd";
 const DATA_DIR: &str = "data";
-/// The client socket in the drill's directory. etcd requires the form of a host and a port.
-const SOCKET: &str = "localhost:0";
-
-/// A URL with a loopback port that is currently free.
-pub(super) fn free_loopback_url() -> Result<String, Failure> {
-    rekindle_os::url::free_loopback_url().map_err(|error| {
-        Failure::new(
-            Code::Failed,
-            format!("cannot find a free port on the loopback interface: {error}"),
-        )
-    })
-}
 
 /// An etcd binary that is ready to start.
 pub(super) struct EtcdProgram {
@@ -42,15 +28,14 @@ pub(super) struct EtcdProgram {
     pub origin: PathBuf,
     /// The path to execute: [`COPY`], or the absolute path of `origin`.
     executable: PathBuf,
-    /// Whether the binary is a container's. It then gets none of the host's variables, and serves on
-    /// [`SOCKET`], because pods on the host's network could read the restored data on loopback.
+    /// Whether the binary is a container's. It then gets none of the host's variables.
     is_from_container: bool,
 }
 
 /// The drill's locked working directory, which is removed on drop.
 pub(super) struct DrillDirectory {
     directory: PathBuf,
-    handle: File,
+    handle: SocketDirectory,
     _lock: File,
 }
 
@@ -75,14 +60,12 @@ impl DrillDirectory {
         Ok(Self { directory, handle, _lock: lock })
     }
 
-    /// A path to the open directory. The owner of the spool can replace the directory's name, but
-    /// cannot make this path lead to another program for root to run.
-    fn pinned_path(&self) -> PathBuf {
-        format!("/proc/self/fd/{}", self.handle.as_raw_fd()).into()
-    }
-
     /// Prepares a binary of the host. It is copied if only a capability gives access to it.
     pub(super) fn prepare_installed(&self, path: &Path) -> Result<EtcdProgram, Failure> {
+        self.check_sockets().map_err(|reason| {
+            Failure::new(Code::Failed, reason)
+                .remedy("choose a directory on a local disk with --spool")
+        })?;
         let executable = if is_reachable_without_capabilities(path) {
             std::path::absolute(path).map_err(|error| Failure::io("resolving", path, &error))?
         } else {
@@ -98,10 +81,7 @@ impl DrillDirectory {
         let directory = self.directory.display();
         self.copy_program(path)
             .map_err(|error| format!("cannot copy {} to {directory}: {error}", path.display()))?;
-        let socket = self.pinned_path().join(SOCKET);
-        UnixListener::bind(&socket)
-            .and_then(|_| std::fs::remove_file(&socket))
-            .map_err(|error| format!("cannot create a socket in {directory}: {error}"))?;
+        self.check_sockets()?;
         let program = EtcdProgram {
             origin: path.to_owned(),
             executable: COPY.into(),
@@ -122,21 +102,28 @@ impl DrillDirectory {
         Err(format!("a copy of the pod's binary does not run in {directory}: {reason}"))
     }
 
+    fn check_sockets(&self) -> Result<(), String> {
+        let directory = self.directory.display();
+        self.handle
+            .check()
+            .map_err(|error| format!("cannot create a socket in {directory}: {error}"))
+    }
+
     fn copy_program(&self, path: &Path) -> io::Result<()> {
-        if self.handle.metadata()?.uid() != rustix::process::geteuid().as_raw() {
+        if self.handle.pinned_path().metadata()?.uid() != rustix::process::geteuid().as_raw() {
             return Err(io::Error::other("the drill's directory belongs to another user"));
         }
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o700);
-        let (mut program, copy) = (File::open(path)?, options.open(self.pinned_path().join(COPY))?);
+        let (mut program, copy) =
+            (File::open(path)?, options.open(self.handle.pinned_path().join(COPY))?);
         io::copy(&mut program, &mut WriteLimit::default().writer(&copy)).map(drop)
     }
 
     fn command(&self, program: &EtcdProgram) -> Command {
         let mut command = command_tied_to_parent(&program.executable);
-        if program.executable.is_relative() {
-            command.current_dir(self.pinned_path());
-        }
+        // The owner of the spool can replace the directory's name, and must not choose a program for root to run.
+        command.current_dir(self.handle.pinned_path());
         if program.is_from_container {
             command.env_clear();
         }
@@ -153,7 +140,6 @@ impl DrillDirectory {
     pub(super) fn start_etcd(
         &self,
         program: &EtcdProgram,
-        peer: &str,
         quota: i64,
     ) -> Result<EtcdProcess, Failure> {
         let etcd_log = self.directory.join("etcd.log");
@@ -162,25 +148,14 @@ impl DrillDirectory {
         let log = log.map_err(|error| Failure::io("opening", &etcd_log, &error))?;
         let output = log.try_clone().map_err(|error| Failure::io("opening", &etcd_log, &error))?;
         let mut command = self.command(program);
-        command.args(["--name", "drill", "--data-dir"]);
+        let endpoint = self.handle.configure(&mut command, "drill");
+        command.arg("--data-dir");
         if is_reachable_without_capabilities(&self.directory) {
             command.arg(self.data_dir());
         } else {
             // etcd makes a relative path absolute, and could not pass the spool's parents.
-            command.current_dir(self.pinned_path()).arg(format!("/proc/self/cwd/{DATA_DIR}"));
+            command.arg(format!("/proc/self/cwd/{DATA_DIR}"));
         }
-        let (client, endpoint) = if program.is_from_container {
-            (
-                format!("unix://{SOCKET}"),
-                format!("unix://{}/{SOCKET}", self.pinned_path().display()),
-            )
-        } else {
-            let url = free_loopback_url()?;
-            (url.clone(), url)
-        };
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
-        command.args(["--initial-cluster", &format!("drill={peer}")]);
         command.arg(format!("--quota-backend-bytes={quota}"));
         let child = spawn_without_capabilities(command.stderr(output)).map_err(|error| {
             Failure::io("starting", &program.origin, &error)
@@ -197,10 +172,9 @@ impl Drop for DrillDirectory {
 }
 
 /// Creates a directory that only its owner may enter, and opens it.
-fn create(directory: &Path) -> io::Result<File> {
+fn create(directory: &Path) -> io::Result<SocketDirectory> {
     DirBuilder::new().mode(0o700).create(directory)?;
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(directory, flags, Mode::empty())?.into())
+    SocketDirectory::open(directory)
 }
 
 /// The database of a drill. If it is removed while the result exists, its space is freed gently.
