@@ -18,7 +18,6 @@ use rekindle_etcd::restore::{Bump, Source, copy};
 use rekindle_os::directory::{Directory, Owner, split};
 use rekindle_os::fs::{close, is_unsupported};
 use rekindle_os::gentle::WorkFile;
-use rekindle_os::removal::OldFile;
 use std::fs::{File, TryLockError};
 use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -277,7 +276,7 @@ impl<'a> NewSnapshot<'a> {
             file.sync().at("syncing", &self.part)?;
         }
         // Others may open and remove a published file, so it is no longer a work file.
-        let old = self.work.take().and_then(|_| OldFile::open(path));
+        self.work = None;
         let mut renamed = rename(self.disk, &self.part);
         // Some SMB servers do not rename a file that is open.
         let refusals = [io::ErrorKind::ResourceBusy, io::ErrorKind::PermissionDenied];
@@ -289,9 +288,7 @@ impl<'a> NewSnapshot<'a> {
         renamed.at("creating", path)?;
         self.owns_part = false;
         let parent = parent(path);
-        self.disk.sync_directory(&parent).at("syncing", &parent)?;
-        old.into_iter().for_each(OldFile::free);
-        Ok(())
+        self.disk.sync_directory(&parent).at("syncing", &parent)
     }
 }
 

@@ -152,8 +152,8 @@ impl Directory {
         Ok(rustix::fs::unlinkat(&self.descriptor, name, AtFlags::empty())?)
     }
 
-    /// Like [`Self::remove_file`], for a routine job. It waits for the disk after a large file, and frees a
-    /// larger one in steps. See [`crate::gentle`].
+    /// Like [`Self::remove_file`], for a spool file or an archive object. It waits for the disk after a large
+    /// file, and frees a larger one in steps. See [`crate::removal`].
     ///
     /// # Errors
     /// The file cannot be removed.

@@ -1,4 +1,7 @@
-//! Frees a deleted or replaced file in steps, unless another process still reads it. See [`crate::gentle`].
+//! Frees a deleted file in steps, unless another process still reads it. See [`crate::gentle`].
+//!
+//! This truncates the file, and nothing shows whether the file is bind-mounted elsewhere. So it is only for spool files and
+//! archive objects, and never for a file whose name the user chose.
 
 use crate::directory::{Directory, split};
 use crate::gentle::{FREED_BYTES, free_if_unlinked, is_on_local_disk};
@@ -9,18 +12,13 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-/// A large file on a local disk that is about to be deleted or replaced. If this value is dropped, the file stays
+/// A large file on a local disk that is about to be deleted. If this value is dropped, the file stays
 /// whole, and the kernel frees it at once after its last use.
 #[derive(Debug)]
-pub struct OldFile(File);
+pub(crate) struct OldFile(File);
 
 impl OldFile {
     /// `None` if the file need not or cannot be freed in steps.
-    pub fn open(path: &Path) -> Option<Self> {
-        let (directory, name) = split(path).ok()?;
-        Self::open_in(&Directory::open_trusted(directory).ok()?, name)
-    }
-
     pub(crate) fn open_in(directory: &Directory, name: &OsStr) -> Option<Self> {
         let found = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
         let is_large = u64::try_from(found.st_size).is_ok_and(|size| size > FREED_BYTES);
@@ -36,7 +34,7 @@ impl OldFile {
 
     /// Truncates the file in steps, if it has no name and no reader left. Sync its directory first, so that a power
     /// failure cannot undo the removal.
-    pub fn free(self) {
+    pub(crate) fn free(self) {
         if self.take_lease() {
             free_if_unlinked(&self.0);
         }
@@ -58,7 +56,7 @@ impl OldFile {
     }
 }
 
-/// Removes a file that may be large. A file that does not exist is not an error.
+/// Removes a spool file that may be large. A file that does not exist is not an error.
 ///
 /// # Errors
 /// The file cannot be removed.
@@ -77,12 +75,15 @@ mod tests {
 
     const SIZE: u64 = 3 * FREED_BYTES + 1;
 
-    /// Whether the file that `change` deletes or replaces is truncated.
+    /// Whether the file that `change` deletes is truncated.
     fn is_freed(change: impl FnOnce(&Path) -> Option<File>) -> Option<bool> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("snapshot.db");
         File::create(&path).unwrap().set_len(SIZE).unwrap();
-        let old = OldFile::open(&path);
+        let old = OldFile::open_in(
+            &Directory::open_trusted(directory.path()).unwrap(),
+            "snapshot.db".as_ref(),
+        );
         assert_eq!(old.is_some(), is_on_local_disk(&File::open(&path).unwrap()));
         let old = old?;
         let (witness, _reader) = (old.0.try_clone().unwrap(), change(&path));
@@ -92,24 +93,17 @@ mod tests {
 
     #[test]
     fn only_a_file_without_names_and_readers_is_truncated() {
-        let delete = |path: &Path| fs::remove_file(path).unwrap();
-        let replace = |path: &Path| {
-            fs::write(path.with_extension("part"), "new").unwrap();
-            fs::rename(path.with_extension("part"), path).unwrap();
+        let with = |before: &dyn Fn(&Path) -> Option<File>| {
+            is_freed(|path| {
+                let reader = before(path);
+                fs::remove_file(path).unwrap();
+                reader
+            })
         };
-        for remove in [&delete as &dyn Fn(&Path), &replace] {
-            let with = |before: &dyn Fn(&Path) -> Option<File>| {
-                is_freed(|path| {
-                    let reader = before(path);
-                    remove(path);
-                    reader
-                })
-            };
-            assert_ne!(with(&|_| None), Some(false));
-            assert_ne!(with(&|path| Some(File::open(path).unwrap())), Some(true));
-            let link = |path: &Path| fs::hard_link(path, path.with_extension("kept"));
-            assert_ne!(with(&|path| link(path).ok().and(None)), Some(true));
-        }
+        assert_ne!(with(&|_| None), Some(false));
+        assert_ne!(with(&|path| Some(File::open(path).unwrap())), Some(true));
+        let link = |path: &Path| fs::hard_link(path, path.with_extension("kept"));
+        assert_ne!(with(&|path| link(path).ok().and(None)), Some(true));
         assert_ne!(is_freed(|_| None), Some(true), "the removal has failed");
     }
 

@@ -1,6 +1,7 @@
 //! The directory through which snapshot jobs that run together share one snapshot.
 
 use crate::jobs::{Job, Lane};
+use rekindle_protocol::jobs::SHARED_SPOOL_FILE;
 use std::path::{Path, PathBuf};
 
 /// A directory in the spool that exists only while one group of jobs runs.
@@ -28,9 +29,7 @@ impl SharedSnapshot {
     /// Removes the group's snapshot.
     pub(super) fn end(&mut self) {
         self.is_used = false;
-        for entry in self.directory.read_dir().into_iter().flatten().flatten() {
-            let _ = rekindle_os::removal::remove_gently(&entry.path());
-        }
+        let _ = rekindle_os::removal::remove_gently(&self.directory.join(SHARED_SPOOL_FILE));
         let _ = std::fs::remove_dir_all(&self.directory);
     }
 

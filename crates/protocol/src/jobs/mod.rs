@@ -18,7 +18,10 @@ pub use prune::{
     PruneOutput, PrunePlanOutput, PruneSnapshotsOutput, RestorePointDecision, SnapshotDecision,
     UndeletedObject,
 };
-pub use save::{BaseOutput, CapturedBase, CapturedBasesOutput, HostFilesOutput, SnapshotOutput};
+pub use save::{
+    BaseOutput, CapturedBase, CapturedBasesOutput, HostFilesOutput, SHARED_SPOOL_FILE,
+    SnapshotOutput,
+};
 pub use verify::{
     LogDispute, LogGap, LogSpan, SkippedComparison, VerifiedPoint, VerifyFinding, VerifyOutput,
 };

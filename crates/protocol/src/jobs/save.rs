@@ -3,6 +3,9 @@
 use crate::host_files::{Certificate, HostFilesCheck};
 use serde::{Deserialize, Serialize};
 
+/// The snapshot in the directory that several saves share, if it exists only in the spool. The agent may truncate it.
+pub const SHARED_SPOOL_FILE: &str = "snapshot.db";
+
 /// Output of `save` to a snapshot file or object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

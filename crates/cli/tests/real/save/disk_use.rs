@@ -5,6 +5,7 @@ use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{Version, tool};
 use rustix::fs::{Mode, OFlags};
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use tempfile::TempDir;
 
@@ -44,22 +45,18 @@ sed -n 's/cancelled_write_bytes: //p' /proc/$$/io"#,
     assert!(waiting.trim().parse::<u64>().unwrap() < 12_000_000, "{waiting}");
 }
 
-/// Freeing a large file at once stalls the disk. An `O_PATH` descriptor is no reader, and shows the file's last size.
+/// Like a bind mount, an `O_PATH` descriptor keeps a file, and does not count as a reader.
 #[test]
-fn an_old_snapshot_is_freed_in_steps_unless_it_is_still_read() {
+fn a_replaced_or_pruned_snapshot_stays_whole() {
     let scene = Scene::new();
-    scene.run(r#""$0" save 20200102.db"#);
+    scene.run(r#""$0" save 20200102.db; "$0" save 20200101.db"#);
     let old = scene.directory.path().join("20200101.db");
     for job in ["save 20200101.db", "prune-snapshots %Y%m%d.db --keep-last 1 --yes"] {
-        for flags in [OFlags::PATH, OFlags::RDONLY] {
-            scene.run(r#""$0" save 20200101.db"#);
-            let file = rustix::fs::open(&old, flags | OFlags::CLOEXEC, Mode::empty());
-            let file = File::from(file.unwrap());
-            let size = || file.metadata().unwrap().len();
-            let is_freed = flags == OFlags::PATH && rekindle_os::gentle::is_on_local_disk(&file);
-            let expected = if is_freed { 0 } else { size() };
-            scene.run(&format!(r#""$0" {job}"#));
-            assert_eq!(size(), expected, "{job}, {flags:?}");
-        }
+        let file = rustix::fs::open(&old, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+        let file = File::from(file.unwrap());
+        let size = file.metadata().unwrap().len();
+        scene.run(&format!(r#""$0" {job}"#));
+        let after = file.metadata().unwrap();
+        assert_eq!((after.nlink(), after.len()), (0, size), "{job}");
     }
 }

@@ -13,7 +13,6 @@ use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, Facts, Lineage};
 use rekindle_os::directory::{Directory, split};
 use rekindle_os::fs::{Durability, write_atomic};
-use rekindle_os::removal::remove_gently;
 use rekindle_protocol::exit::Code;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -172,7 +171,13 @@ impl Storage {
     pub(crate) fn remove(&self, name: &str) -> Result<bool, String> {
         match self {
             Self::Files => {
-                remove_gently(name.as_ref()).map(|()| true).map_err(|error| error.to_string())
+                let removed = split(name.as_ref()).and_then(|(directory, file)| {
+                    Directory::open_trusted(directory)?.remove_file(file)
+                });
+                match removed {
+                    Err(error) if error.kind() != ErrorKind::NotFound => Err(error.to_string()),
+                    _ => Ok(true),
+                }
             }
             Self::Objects(store) => {
                 store.remove_unless_retained(name).map_err(|error| error.to_string())

@@ -36,7 +36,7 @@ impl SaveAttempt<'_> {
         let UnpublishedSnapshot { mut snapshot, upload, crc } = new;
         let part = snapshot.part().to_owned();
         if let Some((directory, named_at)) = self.sharing
-            && let Err(failure) = shared::offer(self.context, directory, &part, &saved, named_at)
+            && let Err(failure) = shared::offer(self, directory, &part, &saved, named_at)
         {
             let why = failure.message;
             self.context.warn(format!("cannot share the snapshot with other destinations: {why}"));

@@ -18,17 +18,18 @@ use rekindle_archive::Recipient;
 use rekindle_capture::snapshot::{ReceiveError, Sinks, receive};
 use rekindle_os::gentle::WriteLimit;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::jobs::SHARED_SPOOL_FILE;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::Read;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
-/// Name of the snapshot in the shared directory.
-const SNAPSHOT_FILE: &str = "snapshot.db";
-/// Name of its [`Origin`], which is written last.
+/// Name of the shared snapshot if it is also a destination's file, which must never be truncated.
+const PUBLISHED_FILE: &str = "published.db";
+/// Name of the shared snapshot's [`Origin`], which is written last.
 const ORIGIN_FILE: &str = "origin.json";
 /// Bytes that are read from the shared snapshot at once.
 const CHUNK_BYTES: u64 = 2 << 20;
@@ -43,22 +44,31 @@ struct Origin {
     version: String,
 }
 
+/// The snapshot in the shared directory, if there is one.
+fn shared_file(directory: &Path) -> Option<PathBuf> {
+    [SHARED_SPOOL_FILE, PUBLISHED_FILE]
+        .map(|name| directory.join(name))
+        .into_iter()
+        .find(|file| file.exists())
+}
+
 /// Leaves the verified snapshot `part` in `directory`, unless one is already there.
 pub(super) fn offer(
-    context: &Context,
+    attempt: &SaveAttempt<'_>,
     directory: &Path,
     part: &Path,
     saved: &SavedSnapshot,
     named_at: Timestamp,
 ) -> Result<(), Failure> {
-    let (file, origin_file) = (directory.join(SNAPSHOT_FILE), directory.join(ORIGIN_FILE));
-    if file.exists() {
+    let (file, origin_file) = (directory.join(SHARED_SPOOL_FILE), directory.join(ORIGIN_FILE));
+    if shared_file(directory).is_some() {
         return Ok(());
     }
     let failed = |error| Failure::io("writing to", directory, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
-    if fs::hard_link(part, &file).is_err() {
-        Spool::new(context, Some(directory), SNAPSHOT_FILE)?.check_space(saved.size)?;
+    let link = if attempt.target.spool().is_some() { SHARED_SPOOL_FILE } else { PUBLISHED_FILE };
+    if fs::hard_link(part, directory.join(link)).is_err() {
+        Spool::new(attempt.context, Some(directory), SHARED_SPOOL_FILE)?.check_space(saved.size)?;
         let copy = || {
             let target = File::options().write(true).create_new(true).mode(0o600).open(&file)?;
             std::io::copy(&mut File::open(part)?, &mut WriteLimit::default().writer(&target))
@@ -88,6 +98,7 @@ pub(super) fn save(
     let origin = fs::read(directory.join(ORIGIN_FILE)).unwrap_or_default();
     let Ok(origin) = serde_json::from_slice::<Origin>(&origin) else { return Ok(None) };
     let Ok(named_at) = Timestamp::from_second(origin.named_at) else { return Ok(None) };
+    let Some(file) = shared_file(directory) else { return Ok(None) };
     let target = SaveTarget::new(context, options, pattern.to_owned(), recipients, named_at)?;
     if matches!(target, SaveTarget::Archive(_)) {
         return Ok(None);
@@ -105,7 +116,7 @@ pub(super) fn save(
         met_defragmentation: false.into(),
         sharing: None,
     };
-    let (new, saved) = match attempt.read_shared(&directory.join(SNAPSHOT_FILE), origin)? {
+    let (new, saved) = match attempt.read_shared(&file, origin)? {
         Ok(read) => read,
         Err(failure) => {
             attempt.calls.check_interrupted()?;
@@ -114,8 +125,8 @@ pub(super) fn save(
                 failure.message
             ));
             // The files may be corrupt, or occupy the space that the new snapshot needs.
-            for name in [ORIGIN_FILE, SNAPSHOT_FILE] {
-                let _ = fs::remove_file(directory.join(name));
+            for path in [directory.join(ORIGIN_FILE), file] {
+                let _ = fs::remove_file(path);
             }
             return Ok(None);
         }
