@@ -5,6 +5,7 @@ use rekindle_archive::Recipient;
 use rekindle_archive::format::Fingerprint;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use serde::de::value::MapDeserializer;
 use std::path::PathBuf;
 
 /// An archive and its maintenance jobs.
@@ -37,13 +38,25 @@ pub struct Archive {
     /// Scheduled deletion of old restore points. If omitted, all restore points are kept.
     pub prune: Option<Prune>,
     /// Scheduled verification of the stored backups.
+    #[serde(default, deserialize_with = "enabled_if_empty")]
     pub verify: Option<Verify>,
     /// Scheduled test restores. Each drill restores the latest restore point and a random one into
     /// a temporary etcd.
+    #[serde(default, deserialize_with = "enabled_if_empty")]
     pub drill: Option<Drill>,
     /// Backs up the certificates, manifests and configuration files of each agent's host when they
     /// change. Requires an encrypted archive.
+    #[serde(default, deserialize_with = "enabled_if_empty")]
     pub host_files: Option<HostFiles>,
+}
+
+/// Reads a key without a value as `{}`. Only for jobs that neither delete nor repair.
+fn enabled_if_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    let empty =
+        || T::deserialize(MapDeserializer::<_, D::Error>::new(std::iter::empty::<(&str, &str)>()));
+    Option::deserialize(deserializer)?.map_or_else(empty, Ok).map(Some)
 }
 
 fn fingerprint<'de, D: serde::Deserializer<'de>>(
@@ -66,9 +79,8 @@ pub struct Prune {
     pub schedule: String,
     /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.
     pub time_zone: Option<String>,
-    /// Retention rules. The default is `{pitrWindow: 7d, daily: 7, weekly: 4, monthly: 6}`. Any
-    /// rule given here replaces the entire default: without `pitrWindow`, no change log is kept for
-    /// point-in-time recovery.
+    /// Retention rules. The default is `{pitrWindow: 7d, daily: 7, weekly: 4, monthly: 6}`. Rules
+    /// given here replace the default, except for `pitrWindow`.
     #[serde(rename = "retention", alias = "keep", default = "Keep::usual")]
     pub keep: Keep,
 }

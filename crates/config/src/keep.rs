@@ -1,6 +1,6 @@
 //! Retention rules for restore points and snapshots.
 
-use crate::{Period, defaults};
+use crate::Period;
 use rekindle_archive::RetentionPolicy;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -13,7 +13,8 @@ use std::time::Duration;
 #[schemars(rename = "Retention")]
 pub struct Keep {
     /// How far back point-in-time recovery is possible. The change log of this period is kept, with
-    /// the base backup that it starts from. Applies only to archives.
+    /// the base backup that it starts from. Applies only to archives. The default is `7d`, and `0s`
+    /// keeps no change log.
     #[serde(rename = "pitrWindow", alias = "log")]
     pub log: Option<Period>,
     /// Keep all backups that are newer than this duration.
@@ -45,12 +46,17 @@ impl Keep {
     /// The default rules, used if `prune` has none.
     pub(crate) fn usual() -> Self {
         Self {
-            log: Some(defaults::days::<7>()),
+            log: Some(Period(RetentionPolicy::DEFAULT_PITR_WINDOW)),
             daily: 7,
             weekly: 4,
             monthly: 6,
             ..Self::default()
         }
+    }
+
+    /// The period for which an archive with these rules keeps its change log.
+    pub fn pitr_window(&self) -> Period {
+        self.log.unwrap_or(Period(RetentionPolicy::DEFAULT_PITR_WINDOW))
     }
 
     /// Whether no rule is set.

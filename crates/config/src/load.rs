@@ -12,17 +12,8 @@ use std::path::PathBuf;
 const BYTES_MAX: usize = 4 << 20;
 /// Minimum Jaro-Winkler similarity for suggesting a known key in place of an unknown one.
 const SIMILARITY_THRESHOLD: f64 = 0.75;
-/// Keys that turn a job on. Without a value, such a key leaves it off.
-const OPTIONAL_JOBS: [&str; 8] = [
-    "autoRecovery",
-    "defragment",
-    "drill",
-    "heartbeat",
-    "hostFiles",
-    "prune",
-    "unattended",
-    "verify",
-];
+/// Keys that turn on a job that deletes, repairs or needs settings. Without a value, such a key leaves it off.
+const OPTIONAL_JOBS: [&str; 5] = ["autoRecovery", "defragment", "heartbeat", "prune", "unattended"];
 /// Prefixes of the YAML parser's messages, each with a clearer replacement.
 const MESSAGE_REWRITES: [(&str, &str); 8] = [
     ("invalid u", "expected a non-negative integer"),
@@ -319,13 +310,28 @@ clusters:
     }
 
     #[test]
+    fn an_empty_key_turns_on_only_jobs_that_neither_delete_nor_repair() {
+        let parse = |value: &str| {
+            let keys =
+                ["verify", "drill", "hostFiles"].map(|key| format!("    {key}:{value}\n")).concat();
+            let jobs = format!("{keys}    prune:\n  defragment:\n  autoRecovery:\n");
+            let text = VALID.replace("    prune:\n      keep: {daily: 7}\n", &jobs);
+            Config::parse(&text).unwrap().clusters.remove(0)
+        };
+        let cluster = parse("");
+        assert_eq!(cluster, parse(" {}"));
+        assert!(cluster.archives[0].verify.is_some() && cluster.archives[0].prune.is_none());
+        assert!(cluster.defragment.is_none() && cluster.auto_recovery.is_none());
+    }
+
+    #[test]
     fn empty_jobs_and_short_retention_are_likely_mistakes() {
         let mistakes = |from: &str, to: &str| {
             Config::parse(&VALID.replacen(from, to, 1)).unwrap().likely_mistakes().join("\n")
         };
         assert_eq!(mistakes("    prune:", "    verify: {}\n    prune:"), "");
-        let empty = mistakes("    prune:", "    verify:\n    drill: # later\n    prune:");
-        assert!(empty.contains("`verify:` has no value") && empty.contains("`drill:`"), "{empty}");
+        let empty = mistakes("  snapshots:", "  defragment: # later\n  snapshots:");
+        assert!(empty.contains("`defragment:` has no value"), "{empty}");
         let daily = |rules: &str| {
             let job = format!("'@daily'\n    to: ['/b/%Y%m%dT%H%M%SZ.db']\n    retention: {rules}");
             mistakes("'@every 1m'\n    to: [/backup/snapshot.db]", &job)

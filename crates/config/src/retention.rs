@@ -1,5 +1,4 @@
-//! Describes the effective retention of a configuration. Explicit rules replace all default rules,
-//! which is easy to overlook.
+//! Describes the effective retention of a configuration.
 
 use crate::schedule::Schedule;
 use crate::units::is_dated;
@@ -13,14 +12,14 @@ pub struct EffectiveRetention {
     pub subject: String,
     /// Description of the backups that are kept.
     pub summary: String,
-    /// Set if the rules drop or shorten the window for point-in-time recovery.
+    /// Set if a limit shortens the window for point-in-time recovery.
     pub warning: Option<String>,
 }
 
 impl Cluster {
     /// The effective retention of each archive and snapshot job.
     pub fn retention(&self) -> Vec<EffectiveRetention> {
-        let archives = self.archives.iter().map(|archive| self.archive_retention(archive));
+        let archives = self.archives.iter().map(archive_retention);
         archives.chain(self.snapshots.iter().map(snapshot_retention)).collect()
     }
 
@@ -28,14 +27,21 @@ impl Cluster {
     pub(crate) fn short_retention(&self) -> Vec<String> {
         let archives = self.archives.iter().filter_map(|archive| {
             let keep = &archive.prune.as_ref()?.keep;
-            Some((format!("archive {}", archive.name), keep, self.base_schedule()))
+            // The default window extends `within`, and has no effect on the age limit.
+            let log =
+                keep.within.map(|_| keep.pitr_window()).or(keep.log.filter(|log| !log.0.is_zero()));
+            Some((
+                format!("archive {}", archive.name),
+                Keep { log, ..keep.clone() },
+                self.base_schedule(),
+            ))
         });
         let snapshots = self.snapshots.iter();
-        let snapshots =
-            snapshots.map(|job| (format!("snapshots {}", job.name), &job.keep, &*job.schedule));
-        let describe = |(subject, keep, schedule): (String, &Keep, &str)| {
+        let snapshots = snapshots
+            .map(|job| (format!("snapshots {}", job.name), job.keep.clone(), &*job.schedule));
+        let describe = |(subject, keep, schedule): (String, Keep, &str)| {
             let period = Period(Schedule::parse(schedule, None).ok()?.shortest_interval());
-            let age = oldest_kept(keep).filter(|age| *age < period)?;
+            let age = oldest_kept(&keep).filter(|age| *age < period)?;
             Some(format!(
                 "cluster {}: {subject}: backups are kept for only {age}, but the job runs every {period}. All backups except the newest will be deleted. Note that m means minutes, and mo means months",
                 self.name
@@ -43,32 +49,21 @@ impl Cluster {
         };
         archives.chain(snapshots).filter_map(describe).collect()
     }
+}
 
-    fn archive_retention(&self, archive: &Archive) -> EffectiveRetention {
-        let subject = format!("archive {}", archive.name);
-        let Some(keep) = archive.prune.as_ref().map(|prune| &prune.keep) else {
-            let summary =
-                "all backups are kept, because this agent does not prune the archive".to_owned();
-            return EffectiveRetention { subject, summary, warning: None };
-        };
-        let log = keep.log.filter(|log| !log.0.is_zero());
-        let window = log.map_or("none".to_owned(), |log| log.to_string());
-        let kept = describe(keep);
+fn archive_retention(archive: &Archive) -> EffectiveRetention {
+    let subject = format!("archive {}", archive.name);
+    let Some(keep) = archive.prune.as_ref().map(|prune| &prune.keep) else {
         let summary =
-            format!("point-in-time recovery window: {window}; base backups to keep: {kept}");
-        let warning = match log {
-            // Another host may capture into the archive that this one only prunes.
-            None if keep.log.is_none() || self.has_capture() => Some(
-                "the retention rules keep no change log, so each prune deletes the restore points \
-                 between base backups. Add \"pitrWindow: 7d\" to the rules to allow point-in-time \
-                 recovery for the last 7 days (the default)"
-                    .to_owned(),
-            ),
-            None => None,
-            Some(log) => limit_warning(keep, log),
-        };
-        EffectiveRetention { subject, summary, warning }
-    }
+            "all backups are kept, because this agent does not prune the archive".to_owned();
+        return EffectiveRetention { subject, summary, warning: None };
+    };
+    let log = Some(keep.pitr_window()).filter(|log| !log.0.is_zero());
+    let window = log.map_or("none".to_owned(), |log| log.to_string());
+    let kept = describe(keep);
+    let summary = format!("point-in-time recovery window: {window}; base backups to keep: {kept}");
+    let warning = log.and_then(|log| limit_warning(keep, log));
+    EffectiveRetention { subject, summary, warning }
 }
 
 /// The age above which the rules keep only the newest backup, if there is one.
@@ -117,8 +112,9 @@ fn describe(keep: &Keep) -> String {
         keep.within.iter().map(|age| format!("all from the last {age}")).collect();
     parts.extend(counts.map(|(count, unit)| format!("{count} {unit}")));
     let max_age = keep.max_age_seconds();
-    if parts.is_empty() && (keep.log.is_some() || max_age.is_none() && keep.max_backups.is_none()) {
-        let rest = if keep.log.is_some() { "only those that the change log needs" } else { "all" };
+    let has_window = keep.log.is_some_and(|log| !log.0.is_zero());
+    if parts.is_empty() && (has_window || max_age.is_none() && keep.max_backups.is_none()) {
+        let rest = if has_window { "only those that the change log needs" } else { "all" };
         parts.push(rest.to_owned());
     }
     parts
@@ -138,9 +134,10 @@ mod tests {
             (", prune: {}", false),
             (", prune: {keep: {log: 3d, daily: 7}}", false),
             (", prune: {keep: {log: 1d, ttl: 864000}}", false),
-            (", prune: {keep: {daily: 7}}", true),
-            (", prune: {keep: {ttl: 864000}}", true),
-            (", prune: {keep: {log: 0s, daily: 7}}", true),
+            (", prune: {keep: {daily: 7}}", false),
+            (", prune: {keep: {ttl: 864000}}", false),
+            (", prune: {keep: {ttl: 3600}}", true),
+            (", prune: {keep: {log: 0s, daily: 7}}", false),
             (", prune: {keep: {log: 7d, ttl: 3600}}", true),
             (", prune: {keep: {log: 7d, maxBackups: 3}}", true),
         ];

@@ -48,7 +48,7 @@ impl GapReason {
             return Self::Unknown;
         };
         let max_age = keep.max_age_seconds().map_or(Duration::MAX, Duration::from_secs);
-        match keep.log.map_or(Duration::ZERO, |window| window.0).min(max_age) {
+        match keep.pitr_window().0.min(max_age) {
             window if age >= window => Self::Pruned,
             // This limit takes precedence over the window.
             _ if keep.max_backups.is_some() => Self::Unknown,

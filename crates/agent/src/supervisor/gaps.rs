@@ -40,7 +40,7 @@ pub(super) fn update(
     histories: Vec<Vec<Extent>>,
     written: Option<i64>,
 ) {
-    let window = archive.prune.as_ref().and_then(|prune| prune.keep.log);
+    let window = archive.prune.as_ref().map(|prune| prune.keep.pitr_window());
     let window = window.and_then(|window| SignedDuration::try_from(window.0).ok());
     let pitr_window = window.unwrap_or(SignedDuration::MAX);
     let changed = context.with_state(|state| {

@@ -25,6 +25,7 @@ use rekindle_etcd::{ClusterId, Revision};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 /// Retention rules and limits. Durations are in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,6 +54,25 @@ pub struct RetentionPolicy {
 }
 
 impl RetentionPolicy {
+    /// The point-in-time recovery window of an archive whose rules set none.
+    pub const DEFAULT_PITR_WINDOW: Duration = Duration::from_secs(7 * 24 * 3600);
+
+    /// The policy that a user's rules mean for an archive. A missing window is the default one, which only adds to what
+    /// the rules keep. A window of zero keeps no change log, and selects no base backup.
+    #[must_use]
+    pub fn with_default_window(self) -> Self {
+        match self.pitr_window {
+            Some(0) => Self { pitr_window: None, ..self },
+            Some(_) => self,
+            None => Self {
+                pitr_window: i64::try_from(Self::DEFAULT_PITR_WINDOW.as_millis()).ok(),
+                // Limits alone keep every base backup within them.
+                last: if self.has_no_rules() { usize::MAX } else { self.last },
+                ..self
+            },
+        }
+    }
+
     /// Applies the policy to backups with these times, given newest first. The newest is always
     /// kept.
     pub fn evaluate(&self, newest_first: &[Moment], now: Moment) -> Vec<RetentionReason> {

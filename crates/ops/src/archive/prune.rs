@@ -54,7 +54,8 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
     let archive =
         unlock(context, open_archive(context, &options.archive, &options.store)?, &options.keys)?;
     set_private_umask();
-    let (policy, bases_max) = (options.rules.policy(), options.max_removals);
+    let (policy, bases_max) = (options.rules.policy().with_default_window(), options.max_removals);
+    let keeps_log = policy.pitr_window.is_some();
     let request =
         PruneRequest { policy, max_deletions: bases_max, grace_ms: GRACE_PERIOD_MS, now: now() };
     let plan = plan_prune(&archive, &request).map_err(planning_error)?;
@@ -66,12 +67,6 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
              such as --keep-daily to delete old ones",
         );
     }
-    if options.rules != RetentionOptions::default() && options.rules.keep_log.is_none() {
-        context.warn(
-            "without --pitr-window, a prune deletes the restore points between base backups. To \
-             keep them for 7 days, add --pitr-window 7d",
-        );
-    }
     if plan.kept_lost > 0 {
         let repair = ShellCommand::rekindle("archive repair").location(archive.store().location());
         context.warn(format!(
@@ -81,7 +76,7 @@ pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure
             context.suggest(repair.arg("--accept-loss"))
         ));
     }
-    let planned = PrunePlanReport { plan: &plan, keeps_log: options.rules.keep_log.is_some() };
+    let planned = PrunePlanReport { plan: &plan, keeps_log };
     if options.dry_run {
         return Ok(Outcome::new(&planned, Ok(())));
     }
@@ -152,7 +147,7 @@ fn decision((base, reason): &(BaseEntry, RetentionReason)) -> RestorePointDecisi
 /// What a prune would delete.
 struct PrunePlanReport<'a> {
     plan: &'a PrunePlan,
-    /// Whether `--pitr-window` was given.
+    /// Whether the rules keep a period of the change log.
     keeps_log: bool,
 }
 
@@ -250,7 +245,7 @@ fn plan_text(plan: &PrunePlan, keeps_log: bool) -> String {
 fn describe_log_pruning(plan: &PrunePlan, keeps_log: bool) -> String {
     let remedy = match keeps_log {
         true => "older than --pitr-window",
-        false => "add --pitr-window DURATION to keep them",
+        false => "--pitr-window is 0",
     };
     let dated = match format_ranges(&plan.undated) {
         None => String::new(),
@@ -404,6 +399,16 @@ mod tests {
             LogRange { timeline: rekindle_archive::format::TimelineId([id; 16]), first, last }
         });
         assert_eq!(format_ranges(&ranges).as_deref(), Some("revisions 2 to 11, 20 to 30"));
+    }
+
+    #[test]
+    fn the_default_window_only_adds_to_the_rules() {
+        const DAY_MS: i64 = 24 * 3600 * 1000;
+        let limit = RetentionOptions { ttl: Some(30 * 24 * 3600), ..RetentionOptions::default() };
+        let policy = limit.policy().with_default_window();
+        assert_eq!((policy.pitr_window, policy.last), (Some(7 * DAY_MS), usize::MAX));
+        let none = RetentionOptions { keep_log: Some(std::time::Duration::ZERO), ..limit.clone() };
+        assert_eq!(none.policy().with_default_window(), limit.policy());
     }
 
     #[test]

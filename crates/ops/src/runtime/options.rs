@@ -347,7 +347,8 @@ fn parse_fingerprint(text: &str) -> Result<Fingerprint, String> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Retention rules")]
 pub struct RetentionOptions {
-    /// Keep the change log for this duration (for example, 7d), with the base backup that it needs
+    /// Keep an archive's change log for this duration, with the base backup that it needs; 0 keeps
+    /// none [default: 7d, if there is another rule]
     #[arg(long = "pitr-window", alias = "keep-log", value_name = "DURATION", value_parser = parse_duration)]
     pub keep_log: Option<Duration>,
     /// Keep all backups newer than this duration (for example, 36h)

@@ -120,7 +120,7 @@ impl GettingStarted<'_> {
             format!("save {ARCHIVE}"),
             format!("save-files {ARCHIVE} --force"),
             format!("drill {ARCHIVE}"),
-            format!("archive prune {ARCHIVE} --keep-last=1 --yes"),
+            format!("archive prune {ARCHIVE} --keep-last=1 --pitr-window=0 --yes"),
             format!("archive verify {ARCHIVE} --level proven"),
             format!("archive rekey {ARCHIVE} --add {added} --remove {removed} --yes"),
         ] {

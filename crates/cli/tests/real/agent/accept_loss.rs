@@ -131,7 +131,7 @@ fn every_kind_of_object_is_given_up_and_a_copy_is_named() {
     assert_eq!(kinds, ["base", "hostFiles", "memberHash", "name"].into(), "{result:#}");
     assert_eq!(result["sources"].as_array().unwrap().len(), 1, "{result:#}");
     done(["archive", "verify", &archive, &config, "--level=proven"]);
-    done(["archive", "prune", &archive, &config, "--keep-last=1", "--yes"]);
+    done(["archive", "prune", &archive, &config, "--keep-last=1", "--pitr-window=0", "--yes"]);
 }
 
 /// A backup whose key file is missing may be intact.

@@ -25,7 +25,7 @@ fn encrypted_snapshots_outlive_an_empty_restart_and_raise_an_alert() {
     let place = Place::new();
     let recipient = encrypted_archive(&place);
     let fields = format!(
-        "  archives: [{{place: HERE/sealed, identities: [HERE/identity], prune: {{keep: {{daily: 7}}}}}}]
+        "  archives: [{{place: HERE/sealed, identities: [HERE/identity], prune: {{keep: {{maxBackups: 7}}}}}}]
   capture: {{enabled: false}}
   snapshots:
   - {{name: often, schedule: '@every 1s', to: ['HEREs/%s.db'], keep: {{last: 1}}, recipients: [{recipient}]}}
@@ -33,7 +33,7 @@ fn encrypted_snapshots_outlive_an_empty_restart_and_raise_an_alert() {
     );
     let config = place.configure("agent", &cluster, "", &fields);
     let mut agent = Guarding::start(&config);
-    agent.wait_for("warning prod: archive main: the retention rules keep no change log");
+    agent.wait_for("warning prod: archive main: the retention rule maxBackups takes precedence");
     agent.wait_for("snapshot-often: job succeeded");
     cluster.member(0).stop();
     fs::remove_dir_all(cluster.member(0).data_dir()).unwrap();
@@ -55,7 +55,7 @@ fn encrypted_snapshots_outlive_an_empty_restart_and_raise_an_alert() {
 }
 
 #[test]
-fn check_warns_about_plain_remote_snapshots_and_a_dropped_log_window() {
+fn check_warns_about_plain_remote_snapshots_and_a_shortened_log_window() {
     let (cluster, minio) = (Cluster::start(Version::LATEST, Members(1)), Minio::start());
     let bucket = minio.bucket("backup");
     let place = Place::new();
@@ -84,13 +84,8 @@ fn check_warns_about_plain_remote_snapshots_and_a_dropped_log_window() {
     assert_eq!(check("sealed", &format!("{remote}, unencrypted: true")), (0, 0));
     assert_eq!(check("sealed", &format!("{remote}, recipients: [age1typo]")).0, 2);
     assert_eq!(check("archive, prune: {}", &local), (0, 0));
-    assert_eq!(check("archive, prune: {keep: {daily: 7}}", &local), (0, 1));
-
-    let warns = |rules: &[&str]| {
-        let mut prune = rekindle(["archive", "prune", &place.path("archive"), "--yes"]);
-        told(&prune.args(rules).output().unwrap()).contains("warning: ")
-    };
-    assert!(warns(&["--keep-daily=7"]) && !warns(&["--keep-daily=7", "--pitr-window=7d"]));
+    assert_eq!(check("archive, prune: {keep: {daily: 7}}", &local), (0, 0));
+    assert_eq!(check("archive, prune: {keep: {maxBackups: 7}}", &local), (0, 1));
 }
 
 /// Repeats the named request `id` until it has finished, and returns its job runs.

@@ -32,7 +32,7 @@ fn no_keep_for_stops_a_prune() {
     std::fs::remove_file(names.join("stored.json")).unwrap();
     std::fs::write(names.join("stored.json"), earlier.to_string()).unwrap();
 
-    done(["archive", "prune", archive, "--keep-last=1", "--yes"]);
+    done(["archive", "prune", archive, "--keep-last=1", "--pitr-window=0", "--yes"]);
     assert_eq!(place.listed()["restorePoints"].as_array().unwrap().len(), 4);
     for name in ["stored", "huge", "long"] {
         assert_eq!(done(["get", &place.at(name), "key"]).trim(), name);
@@ -48,7 +48,7 @@ fn prune_keeps_a_named_point_until_its_name_ends() {
     let spool = format!("--spool={}/spool", place.path().display());
     let save = |more: &[&'static str]| [&["save", archive, &endpoints, &spool], more].concat();
     let prune = || {
-        done(["archive", "prune", archive, "--keep-last=1", "--yes"]);
+        done(["archive", "prune", archive, "--keep-last=1", "--pitr-window=0", "--yes"]);
         place.listed()["restorePoints"].as_array().unwrap().len()
     };
     for name in ["--name=latest", "--name=10m", "--name=cf4dadd9dd0de35c", "--keep-for=1d"] {

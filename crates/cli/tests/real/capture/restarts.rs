@@ -115,7 +115,7 @@ fn restarts_with_empty_spools_leave_one_history() {
     let flags = ["--to-revision 3", &by_time, "--to-revision 8"];
     assert_eq!(flags.map(|flag| scene.restored_hash(flag)), hashes);
     check_inspection(&scene);
-    scene.json("archive prune archive --keep-last 1 --yes");
+    scene.json("archive prune archive --keep-last 1 --pitr-window 0 --yes");
     let listed = scene.json("archive list archive");
     assert_eq!(listed["restorePoints"].as_array().unwrap().len(), 1, "{listed:#}");
 

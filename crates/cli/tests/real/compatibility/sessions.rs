@@ -136,6 +136,16 @@ pub fn add_words(command: &mut Command, line: &str, placeholders: &[(&str, &str)
     }
 }
 
+/// Whether a step records what a prune without `--pitr-window` deletes. Up to 0.4, such a prune kept no change log.
+fn expects_no_pitr_window(step: &Value) -> bool {
+    let line = step["run"].as_str().unwrap();
+    line.contains("archive prune ")
+        && line.contains(" --keep-")
+        && !line.contains("--pitr-window")
+        && !line.contains("--keep-log")
+        && step["values"].is_object()
+}
+
 fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch {
     let endpoint = cluster.map_or("", |cluster| cluster.member(0).client_url());
     let (scratch, closed, etcd) =
@@ -159,6 +169,9 @@ fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch
         if RECORDED_WITHOUT_BUMP.contains(&session) && line.split(' ').any(|word| word == "restore")
         {
             command.arg(KEEP_REVISION);
+        }
+        if expects_no_pitr_window(&step) {
+            command.arg("--pitr-window=0");
         }
         let run = if step["exit"].is_null() { differences_of_stream } else { differences };
         found.extend(run(&step, command).iter().map(|difference| format!("{line}: {difference}")));

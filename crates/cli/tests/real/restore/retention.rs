@@ -25,7 +25,7 @@ fn back_up(cluster: &Cluster, archive: &Path, days: u64) -> PathBuf {
 
 /// Prunes the archive, and returns the number of restore points that were deleted.
 fn prune(archive: &str) -> u64 {
-    let rules = ["--pitr-window=7d", "--keep-daily=7"];
+    let rules = ["--keep-daily=7"];
     let result = done([&["archive", "prune", archive, "--yes", "-w=json"][..], &rules].concat());
     serde_json::from_str::<Value>(&result).unwrap()["removed"].as_u64().unwrap()
 }

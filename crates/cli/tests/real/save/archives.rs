@@ -238,7 +238,12 @@ fn prune_deletes_old_points_after_confirmation() {
         done(save(&cluster, &place, &spool));
     }
     let before = files(&place);
-    let rules = ["prune", "--keep-last=1"];
+    // The default window of the change log starts at the oldest base backup.
+    let plan = done(archive(&["prune", "--keep-last=1", "--dry-run", "-w=json"], &place));
+    let plan: Value = serde_json::from_str(&plan).unwrap();
+    let points = plan["restorePoints"].as_array().unwrap();
+    assert!(points.iter().any(|point| point["revision"] == 2 && point["stays"] == true), "{plan}");
+    let rules = ["prune", "--keep-last=1", "--pitr-window=0"];
     let plan = done(archive(&rules, &place).arg("--dry-run"));
     assert!(plan.contains("newest backup") && plan.contains("matches no retention rule"), "{plan}");
     let told = failed(4, archive(&rules, &place));
@@ -266,7 +271,7 @@ fn prune_deletes_old_points_after_confirmation() {
     let (removed, warned) = prune(&["prune"]);
     assert_eq!(removed, 0);
     assert!(warned.contains("no retention rule applies"), "{warned}");
-    let daily = ["prune", "--keep-daily=7"];
+    let daily = ["prune", "--keep-daily=7", "--pitr-window=0"];
     assert_eq!(prune(&daily).0, 0, "the older backup is the newest verified one");
     done(archive(&["verify", "--level=proven"], &place));
     assert_eq!(prune(&daily).0, 1);

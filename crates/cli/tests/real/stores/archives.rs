@@ -57,7 +57,7 @@ fn check(bucket: &Bucket) {
     let copy = bucket.url("copies/one");
     done(archive(bucket, &["copy", &url, &copy]));
     done(archive(bucket, &["forget", &url, "a", "--yes"]));
-    done(archive(bucket, &["prune", "--keep-last=1", "--yes", &url]));
+    done(archive(bucket, &["prune", "--keep-last=1", "--pitr-window=0", "--yes", &url]));
     let exported = scratch.path().join("exported.db").display().to_string();
     let get = |place: &str| {
         let export = ["export", "--force", &format!("{place}@3"), &exported];

@@ -129,9 +129,10 @@ impl Scene {
             self.cluster.etcdctl(["compact", &self.put().to_string(), "--physical"]);
             done(self.save(host, ARCHIVE).arg("--full"));
         }
-        done(
-            self.with_key(administrator, &["archive", "prune", ARCHIVE, "--keep-last=1", "--yes"]),
-        );
+        done(self.with_key(
+            administrator,
+            &["archive", "prune", ARCHIVE, "--keep-last=1", "--pitr-window=0", "--yes"],
+        ));
         let marks = self.server.signed_request("GET", "/bucket?prefix=one%2Fprune%2F", &[], "");
         assert!(marks.contains("<Key>"), "the prune left no deletion mark");
     }

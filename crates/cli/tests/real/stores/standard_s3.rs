@@ -71,7 +71,7 @@ pub fn check_encrypted_archive(bucket: &Bucket, signed: bool) {
     let oldest_base =
         || json(&mut command(&["archive", "list", &url]))["restorePoints"][0]["revision"].as_i64();
     assert_eq!(oldest_base(), Some(2));
-    done(reader(&["archive", "prune", &url, "--keep-last=1", "--yes"]));
+    done(reader(&["archive", "prune", &url, "--keep-last=1", "--pitr-window=0", "--yes"]));
     assert!(oldest_base() > Some(2));
     check_restore("after-prune");
 }

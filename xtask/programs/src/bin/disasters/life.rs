@@ -94,7 +94,7 @@ fn happen(setup: &Setup<'_>, event: Event, dice: Dice) -> Result<(), Violation> 
         }
         Event::Prune => {
             rekindle(&format!("save {archive}"))?;
-            rekindle(&format!("archive prune {archive} --keep-last 1 --yes"))?;
+            rekindle(&format!("archive prune {archive} --keep-last 1 --pitr-window 0 --yes"))?;
         }
         Event::PasswordChanged => {
             let [old, new] = PASSWORDS;
