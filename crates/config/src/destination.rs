@@ -192,11 +192,12 @@ pub struct Snapshots {
     #[serde(rename = "retention", alias = "keep", default)]
     pub keep: Keep,
     /// Public age keys (`age1...`) used to encrypt these snapshots. A restore needs a matching
-    /// private key, so keep one outside the cluster.
+    /// private key, so keep one outside the cluster. By default, a snapshot that goes to a URL is
+    /// encrypted to the recipients of the cluster's encrypted archives.
     #[serde(default)]
     pub recipients: Vec<String>,
-    /// Confirms that these snapshots are unencrypted on purpose, so that `rekindle agent --check`
-    /// does not warn about them.
+    /// Saves plain text, even if the cluster has an encrypted archive or the previous snapshot is
+    /// encrypted.
     #[serde(default)]
     pub unencrypted: bool,
 }

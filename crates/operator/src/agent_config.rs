@@ -328,6 +328,11 @@ fn snapshot_job(storage: &Storage, schedule: &str, spec: &ConfigurationSpec, nod
             }
         }
     }
+    if spec.encryption.as_ref().is_some_and(|encryption| encryption.unencrypted)
+        && storage.location.contains("://")
+    {
+        job["unencrypted"] = true.into();
+    }
     job
 }
 

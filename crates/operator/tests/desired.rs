@@ -333,7 +333,7 @@ fn remote_snapshots_are_encrypted_unless_the_field_opts_out() {
     assert_eq!(encrypted(&format!("recipients: [{KEY}], snapshots: All")), [true, true]);
     assert_eq!(encrypted(&format!("recipients: [{KEY}], snapshots: None")), [false, false]);
     assert_eq!(verdict("recipients: [age1typo]").errors[0].field, "encryption.recipients");
-    // Unlike the agent's own rules, `retention: {daily: 7}` keeps the default log window.
+    // `retention: {daily: 7}` keeps the default log window.
     assert_eq!(verdict("unencrypted: true").cluster["archives"][1]["prune"]["keep"]["log"], "7d");
 }
 

@@ -7,8 +7,8 @@ use super::agent::AgentWriter;
 use super::key_pin::KeyPin;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
-use rekindle_archive::Archive;
 use rekindle_archive::format::Fingerprint;
+use rekindle_archive::{Archive, Recipient};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
@@ -43,6 +43,31 @@ impl HostPins {
         })
     }
 
+    /// See [`KeyPin::with_recipients`].
+    #[must_use]
+    pub(crate) fn with_recipients(self, recipients: &[Recipient]) -> Self {
+        Self(self.0.into_iter().map(|pin| pin.with_recipients(recipients)).collect())
+    }
+
+    /// See [`KeyPin::recipients`].
+    pub(crate) fn recipients(&self) -> Option<&[Recipient]> {
+        self.0.iter().find_map(KeyPin::recipients)
+    }
+
+    /// See [`KeyPin::kept_recipients`]. `spool` is the command's own, and counts only if the agent has no pin.
+    pub(crate) fn kept_recipients(
+        context: &Context,
+        spool: &Path,
+        settings: &rekindle_config::Archive,
+    ) -> Option<Vec<Recipient>> {
+        let mut spools =
+            pinning_spools(&AgentWriter::find(context, &settings.place), &settings.place);
+        if spools.is_empty() {
+            spools.push(spool.to_owned());
+        }
+        spools.iter().find_map(|spool| KeyPin::kept_recipients(spool, settings))
+    }
+
     /// Records the keys. Call this after a successful write.
     pub fn save(&self, context: &Context) -> Result<(), Failure> {
         self.0.iter().try_for_each(|pin| pin.save(context))
@@ -59,19 +84,22 @@ impl HostPins {
         spools.iter().try_for_each(|spool| KeyPin::ensure_not_pinned(spool, location))
     }
 
-    /// Makes this host's agent accept the keys that `archive rekey` has just created. A pin moves only if it matches the
+    /// Makes this host's agent accept the keys and recipients that `archive rekey` has just set. A pin moves only if it matches the
     /// keys that were replaced. Returns whether the agent needs nothing else.
     pub(crate) fn follow_rekey(
         context: &Context,
         before: &Archive,
         after: &Archive,
+        recipients: &[Recipient],
     ) -> Result<bool, Failure> {
         let location = after.store().location();
         let writers = AgentWriter::find(context, location);
         let spools = pinning_spools(&writers, location);
         for spool in &spools {
             KeyPin::check(spool, before, None)?;
-            KeyPin::check(spool, after, Some(after.fingerprint()))?.save(context)?;
+            KeyPin::check(spool, after, Some(after.fingerprint()))?
+                .with_recipients(recipients)
+                .save(context)?;
         }
         Ok(!spools.is_empty() && !writers.iter().any(|writer| writer.has_fingerprint))
     }

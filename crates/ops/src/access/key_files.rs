@@ -118,12 +118,20 @@ pub(crate) fn with_optional_identities(
     archive.clone().with_identities(&identities.unwrap_or_default()).unwrap_or(archive)
 }
 
+/// What an encrypted backup is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BackupKind {
+    Archive,
+    Snapshot,
+}
+
 /// The keys for reading the encrypted backup at `location`. If no flag, configuration or variable
 /// names a private key, adds those that this host's default configuration has for the backup.
 /// Nothing else of that file applies, because a restore may be meant for another cluster.
 pub(crate) fn with_default_identities(
     context: &Context,
     location: &str,
+    kind: BackupKind,
     keys: &ReadKeyOptions,
 ) -> ReadKeyOptions {
     if context.config().is_some() || is_key_given(keys) {
@@ -131,8 +139,11 @@ pub(crate) fn with_default_identities(
     }
     for path in context.host_configs() {
         let Ok(config) = configured::read(path) else { continue };
-        let identities: Vec<_> =
-            config.clusters.iter().flat_map(|cluster| identities_for(cluster, location)).collect();
+        let identities: Vec<_> = config
+            .clusters
+            .iter()
+            .flat_map(|cluster| identities_for(cluster, location, kind))
+            .collect();
         if !identities.is_empty() {
             context.info(format!("Using the private key of the configuration {}", path.display()));
             return ReadKeyOptions { identities, ..keys.clone() };
@@ -143,10 +154,14 @@ pub(crate) fn with_default_identities(
 
 /// The private key files on this host for one of a cluster's archives or snapshots. Snapshots are
 /// encrypted to the recipients of the archives.
-fn identities_for(cluster: &Cluster, location: &str) -> Vec<PathBuf> {
+fn identities_for(cluster: &Cluster, location: &str, kind: BackupKind) -> Vec<PathBuf> {
     let archives = match cluster.archive(location) {
         Some(archive) => std::slice::from_ref(archive),
-        None if cluster.snapshots_to(location).is_some() => &cluster.archives,
+        None if cluster.snapshots_to(location).is_some()
+            || (kind == BackupKind::Snapshot && location.contains("://")) =>
+        {
+            &cluster.archives
+        }
         None => &[],
     };
     let files = archives.iter().flat_map(|archive| &archive.identities);

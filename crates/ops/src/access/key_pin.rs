@@ -6,11 +6,13 @@
 //! refused until the user confirms it with `--fingerprint`. For an unencrypted, unsigned archive
 //! without a confirmed fingerprint, only the location is pinned: if the archive disappears, a plain
 //! snapshot is not written in its place.
+//!
+//! A pin also keeps the recipients that belong to its fingerprint, once this host has read them.
 
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use rekindle_archive::format::Fingerprint;
-use rekindle_archive::{Archive, Location};
+use rekindle_archive::{Archive, Location, Recipient};
 use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
@@ -35,6 +37,10 @@ pub struct KeyPin {
     /// Files with this archive's or location's earlier fingerprints, which this one replaces.
     replaced_files: Vec<PathBuf>,
     is_new: bool,
+    /// The archive's recipients. `None` if they are unknown, and empty if it is unencrypted.
+    recipients: Option<Vec<Recipient>>,
+    /// The same, as the pin file has them.
+    kept_recipients: Option<Vec<Recipient>>,
 }
 
 /// The contents of a pin file: the key fingerprint that an archive had when this host saved to it.
@@ -44,6 +50,7 @@ struct PinFile {
     location: String,
     fingerprint: Fingerprint,
     is_protected: bool,
+    recipients: Option<Vec<Recipient>>,
 }
 
 impl KeyPin {
@@ -75,7 +82,10 @@ impl KeyPin {
         let is_new = is_announced || !same.iter().any(|pin| pin.location == location);
         let old = other.into_iter().map(|pin| pin.path).collect();
         let directory = directory.to_owned();
-        Ok(Self {
+        let kept_recipients = same.into_iter().find_map(|pin| pin.recipients);
+        let recipients =
+            if archive.is_encrypted() { kept_recipients.clone() } else { Some(Vec::new()) };
+        let pin = Self {
             directory,
             archive_id: id,
             location,
@@ -84,7 +94,34 @@ impl KeyPin {
             should_announce: is_announced && confirmed.is_none(),
             replaced_files: old,
             is_new,
-        })
+            recipients,
+            kept_recipients,
+        };
+        Ok(pin.with_recipients(archive.recipients()))
+    }
+
+    /// Sets the recipients of the checked keys. An empty list means that they could not be read, and changes nothing.
+    #[must_use]
+    pub(crate) fn with_recipients(mut self, recipients: &[Recipient]) -> Self {
+        if !recipients.is_empty() {
+            self.recipients = Some(recipients.to_vec());
+        }
+        self
+    }
+
+    /// The archive's recipients. `None` if they are unknown, and empty if it is unencrypted.
+    pub(super) fn recipients(&self) -> Option<&[Recipient]> {
+        self.recipients.as_deref()
+    }
+
+    /// Like [`Self::recipients`], from the pin file alone. A pin with another fingerprint than the configured one is outdated.
+    pub(super) fn kept_recipients(
+        directory: &Path,
+        settings: &rekindle_config::Archive,
+    ) -> Option<Vec<Recipient>> {
+        let pin = find_pin_file(directory, &settings.place).ok()??;
+        pin.recipients
+            .filter(|_| settings.fingerprint.is_none_or(|expected| expected == pin.fingerprint))
     }
 
     /// Whether this host has not saved into the archive with these keys yet.
@@ -111,28 +148,27 @@ impl KeyPin {
 
     /// The path of the pin file that records an archive at `location`, if there is one.
     pub(super) fn find_file(directory: &Path, location: &str) -> Result<Option<PathBuf>, Failure> {
-        // An invalid location is reported later, by the code that opens it.
-        let Ok(location) = Location::parse(location) else { return Ok(None) };
-        let location = canonicalize_location(&location.to_string());
-        let found = read_pin_files(directory)?.into_iter().find(|pin| pin.location == location);
-        Ok(found.map(|pin| pin.path))
+        Ok(find_pin_file(directory, location)?.map(|pin| pin.path))
     }
 
     /// Records the archive's key fingerprint in a pin file, and removes the files that it replaces.
     /// Call this after a successful save.
     pub fn save(&self, context: &Context) -> Result<(), Failure> {
-        if !self.is_new {
+        if !self.is_new && self.recipients == self.kept_recipients {
             return Ok(());
         }
         let path = self.directory.join(format!("{}.pin", self.archive_id));
         let failure = |error| Failure::io("writing", &path, &error);
         Directory::create(&self.directory).map_err(failure)?;
+        let recipients =
+            self.recipients().map(|keys| keys.iter().map(ToString::to_string).collect::<Vec<_>>());
         let text = json!({
             "format": PIN_FORMAT_VERSION,
             "archive": self.archive_id,
             "place": self.location,
             "fingerprint": self.fingerprint.to_string(),
             "protected": self.is_protected,
+            "recipients": recipients,
         });
         write_atomic(&path, format!("{text:#}\n"), 0o600, Durability::Synced).map_err(failure)?;
         for old in self.replaced_files.iter().filter(|old| **old != path) {
@@ -150,6 +186,13 @@ impl KeyPin {
         }
         Ok(())
     }
+}
+
+fn find_pin_file(directory: &Path, location: &str) -> Result<Option<PinFile>, Failure> {
+    // An invalid location is reported later, by the code that opens it.
+    let Ok(location) = Location::parse(location) else { return Ok(None) };
+    let location = canonicalize_location(&location.to_string());
+    Ok(read_pin_files(directory)?.into_iter().find(|pin| pin.location == location))
 }
 
 /// The canonical form of the archive's location.
@@ -221,10 +264,21 @@ fn read_pin_file(path: PathBuf) -> Result<PinFile, Failure> {
     let is_known = json.get("format").and_then(Value::as_u64) == Some(PIN_FORMAT_VERSION);
     let fingerprint = text("fingerprint").and_then(|text| Fingerprint::parse(&text));
     let is_protected = json.get("protected").and_then(Value::as_bool).unwrap_or(true);
+    let parse = |keys: &Vec<Value>| {
+        keys.iter().map(|key| key.as_str()?.parse().ok()).collect::<Option<Vec<Recipient>>>()
+    };
+    let recipients = json.get("recipients").and_then(Value::as_array).and_then(parse);
+    // The pin of an encrypted archive is always protected.
+    let recipients = recipients.or_else(|| (!is_protected).then(Vec::new));
     match (text("archive"), text("place"), fingerprint.filter(|_| is_known)) {
-        (Some(archive), Some(location), Some(fingerprint)) => {
-            Ok(PinFile { path, archive_id: archive, location, fingerprint, is_protected })
-        }
+        (Some(archive), Some(location), Some(fingerprint)) => Ok(PinFile {
+            path,
+            archive_id: archive,
+            location,
+            fingerprint,
+            is_protected,
+            recipients,
+        }),
         _ => Err(Failure::new(
             Code::BadData,
             format!("the file of trusted key fingerprints {} is corrupt", path.display()),

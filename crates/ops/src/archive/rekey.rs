@@ -15,6 +15,10 @@ use rekindle_archive::{Archive, Recipient, RekeyPlan, RekeyRequest, Signer};
 use rekindle_os::fs::set_private_umask;
 use serde::Serialize;
 
+/// What the removal of a recipient means for the snapshots that were encrypted to the archive's recipients.
+const OLDER_SNAPSHOTS: &str = "Older snapshot files still need one of the keys that they were encrypted to. \
+    A key that was added later cannot decrypt them.\nKeep the removed private key for as long as you keep those snapshots.";
+
 /// The options of `rekindle archive rekey`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RekeyOptions {
@@ -77,18 +81,16 @@ pub fn run(
     }
     set_private_umask();
     let rekeyed = archive.rekey(&plan, now())?;
-    let next = plan.new_generation.map(|_| {
-        // The keys have changed, so the result must be printed in any case.
-        let has_followed =
-            HostPins::follow_rekey(context, &archive, &rekeyed).unwrap_or_else(|failure| {
-                context.warn(format!(
-                    "cannot confirm the new keys for this host's agent: {}",
-                    failure.message
-                ));
-                false
-            });
-        next_steps(context, &rekeyed, has_followed)
-    });
+    // The keys have changed, so the result must be printed in any case.
+    let has_followed = HostPins::follow_rekey(context, &archive, &rekeyed, &plan.recipients)
+        .unwrap_or_else(|failure| {
+            context.warn(format!(
+                "cannot confirm the new keys for this host's agent: {}",
+                failure.message
+            ));
+            false
+        });
+    let next = plan.new_generation.map(|_| next_steps(context, &rekeyed, has_followed));
     let report = KeysReport::new(&rekeyed, result_text(&rekeyed, &plan, next));
     Ok(Some(Output::of(&report)))
 }
@@ -177,6 +179,9 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
                 join_lines(&plan.removed)
             ),
         ));
+    }
+    if !plan.removed.is_empty() {
+        rows.push(("snapshots", OLDER_SNAPSHOTS.to_owned()));
     }
     if plan.new_generation.is_some() {
         rows.push((

@@ -192,7 +192,9 @@ impl ArchiveConnector {
         let pin = HostPins::check(&self.context, &self.spool, &archive, fingerprint)?;
         let keys = WriteKeyOptions { signing_key: self.signing_key.clone(), fingerprint };
         let archive = with_signing_key(&self.context, archive, &keys)?;
-        pin.save(&self.context)?;
+        let reader =
+            with_optional_identities(&self.context, archive.clone(), &ReadKeyOptions::default());
+        pin.with_recipients(reader.recipients()).save(&self.context)?;
         Ok(archive)
     }
 }

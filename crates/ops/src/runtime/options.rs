@@ -272,12 +272,16 @@ pub struct CaptureKeyOptions {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Encryption of a file or object")]
 pub struct EncryptOptions {
-    /// Encrypt the snapshot to this age public key (age1...); can be repeated. Decrypt it with --identity, or with age -d.
+    /// Encrypt the snapshot to this age public key (age1...); can be repeated. Decrypt it with --identity, or with age -d
+    /// [default: for a URL, the recipients of the cluster's encrypted archives]
     #[arg(long = "recipient", value_name = "PUBLIC-KEY")]
     pub recipients: Vec<Recipient>,
     /// Encrypt the snapshot to the public keys in this file, one on each line.
     #[arg(long = "recipients-file", value_name = "FILE")]
     pub recipients_files: Vec<PathBuf>,
+    /// Save plain text, even if the cluster has an encrypted archive or the previous snapshot is encrypted.
+    #[arg(long, conflicts_with_all = ["recipients", "recipients_files"])]
+    pub unencrypted: bool,
 }
 
 /// Parses one of `choices`. It serves the enums of crates that do not depend on clap.

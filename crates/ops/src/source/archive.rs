@@ -10,7 +10,7 @@ use super::point::{explain_time, point_text, source_argument};
 use super::resolution::resolve_point;
 use super::staleness::{check_no_displaced_history, ensure_no_later_data_missing};
 use super::{Omission, Source};
-use crate::access::key_files::{unlock, with_default_identities};
+use crate::access::key_files::{BackupKind, unlock, with_default_identities};
 use crate::access::old_versions::deleted_newer_backups;
 use crate::runtime::context::{ArchiveUse, Context};
 use crate::runtime::error::Failure;
@@ -269,7 +269,7 @@ impl ArchivePoint {
         policy: AuthPolicy,
     ) -> Result<Self, Failure> {
         let keys = if archive.is_encrypted() {
-            &with_default_identities(context, archive.store().location(), keys)
+            &with_default_identities(context, archive.store().location(), BackupKind::Archive, keys)
         } else {
             keys
         };

@@ -4,7 +4,7 @@
 use super::SourceOptions;
 use super::download::unnamed_file;
 use super::foreign::objects::{available_space, too_large_error};
-use crate::access::key_files::{load_identities, with_default_identities};
+use crate::access::key_files::{BackupKind, load_identities, with_default_identities};
 use crate::access::snapshots::configured_identities;
 use crate::access::spool::Spool;
 use crate::runtime::context::Context;
@@ -125,7 +125,7 @@ impl Unpacker<'_> {
                 format!("--fingerprint requires an archive, but {name} is not an archive");
             return Err(Failure::usage(message).remedy("remove --fingerprint"));
         }
-        let keys = &with_default_identities(self.context, &name, keys);
+        let keys = &with_default_identities(self.context, &name, BackupKind::Snapshot, keys);
         let identities =
             load_identities(self.context, &name, keys, &configured_identities(self.context))?;
         let plaintext =

@@ -55,7 +55,7 @@ fn encrypted_snapshots_outlive_an_empty_restart_and_raise_an_alert() {
 }
 
 #[test]
-fn check_warns_about_plain_remote_snapshots_and_a_shortened_log_window() {
+fn check_warns_about_unknown_recipients_and_a_shortened_log_window() {
     let (cluster, minio) = (Cluster::start(Version::LATEST, Members(1)), Minio::start());
     let bucket = minio.bucket("backup");
     let place = Place::new();
@@ -78,6 +78,10 @@ fn check_warns_about_plain_remote_snapshots_and_a_shortened_log_window() {
     };
     let (remote, local) = ("to: ['s3://backup/s.db']", format!("to: [{}]", place.path("s.db")));
     assert_eq!(check("sealed", remote), (0, 1));
+    assert_eq!(
+        check(&format!("sealed, identityFiles: [{}]", place.path("identity")), remote),
+        (0, 0)
+    );
     assert_eq!(check("sealed", &local), (0, 0));
     assert_eq!(check("archive", remote), (0, 0));
     assert_eq!(check("sealed", &format!("{remote}, recipients: [{recipient}]")), (0, 0));

@@ -3,6 +3,7 @@
 mod archives;
 mod command;
 mod destinations;
+mod encrypted_snapshots;
 mod errors;
 mod expiry;
 mod host_identity;

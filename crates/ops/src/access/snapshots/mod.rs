@@ -2,6 +2,7 @@
 
 mod encrypt;
 mod newest;
+mod recipients;
 mod retention;
 mod series;
 mod storage;
@@ -9,6 +10,7 @@ mod storage;
 pub use encrypt::is_encrypted;
 pub(crate) use encrypt::{Encryption, configured_identities};
 pub(crate) use newest::{LastSnapshot, NewestSnapshot, SnapshotList, Unpack};
+pub(crate) use recipients::ArchiveRecipients;
 pub(crate) use retention::{MarkerChanges, keep_abandoned_histories};
 pub use series::newest_snapshot;
 pub(crate) use series::{DatedSnapshot, ListingScope, Series};

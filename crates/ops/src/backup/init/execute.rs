@@ -7,6 +7,7 @@ use super::storage::NETWORK_VARIABLES;
 use crate::access::cluster::env_var;
 use crate::access::expiry::warn_of_expiry;
 use crate::access::key_files::read_identities;
+use crate::access::key_pin::KeyPin;
 use crate::access::storage_check::check_for_archive;
 use crate::backup::host_files::{check_configured, gap_advice, local_hostname};
 use crate::local_etcd::{LOCAL_ETCD_VAR, NO_SEARCH};
@@ -66,6 +67,12 @@ pub(super) fn execute(
         backup = Some(serde_json::from_slice(&printed).map_err(|error| {
             Failure::new(Code::Failed, format!("cannot parse the output of rekindle save: {error}"))
         })?);
+    }
+    if plan.existing.is_none()
+        && let Some(spool) = context.with_config(&plan.paths.config, None)?.spool_dir()
+    {
+        // A host without a private key cannot read the recipients later.
+        KeyPin::check(&spool, &archive, None)?.with_recipients(&plan.recipients).save(context)?;
     }
     // The backup of etcd is verified even if the host's files are incomplete.
     let remaining_hosts =

@@ -156,20 +156,6 @@ impl HostProblems<'_> {
     }
 }
 
-/// Warns about unencrypted remote snapshots, which expose everything that an encrypted archive protects.
-pub(super) fn warn_of_unencrypted_snapshots(context: &Context, cluster: &Cluster) {
-    for job in cluster.snapshots.iter().filter(|it| !it.unencrypted && it.recipients.is_empty()) {
-        for to in job.to.iter().filter(|to| to.contains("://") && !to.starts_with("file://")) {
-            context.warn(format!(
-                "the snapshots of job \"{}\" are not encrypted. Anyone who can read {to} has all \
-                 secrets of cluster {}. To encrypt them, add a public key to the job \
-                 (\"recipients: [age1...]\"). To accept the risk, add \"unencrypted: true\"",
-                job.name, cluster.name
-            ));
-        }
-    }
-}
-
 /// Checks that the HTTP server can start. The agent exits if it cannot.
 pub(super) fn check_listener(config: &Config) -> Result<CheckSuccess, Failure> {
     let Some(address) = config.listen().map_err(Failure::usage)? else {

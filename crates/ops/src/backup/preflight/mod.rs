@@ -20,7 +20,7 @@ use crate::local_etcd::LocalEtcd;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text;
-use rekindle_config::{Cluster, Config};
+use rekindle_config::{Cluster, Config, Snapshots};
 use rekindle_protocol::exit::Code;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
@@ -33,8 +33,6 @@ const TIME_LIMIT: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 struct CheckSuccess {
     detail: String,
-    /// Whether the subject is an archive without encryption.
-    is_unencrypted_archive: bool,
     /// Conflicts between the configuration and the archive. They are errors even without `--strict`.
     conflicts: Vec<String>,
 }
@@ -118,10 +116,6 @@ pub fn run(
         let mut checks = finish(checks);
         checks.extend(expiry.finish(deadline));
         let passed = || checks.iter().filter_map(|check| check.result.as_ref().ok());
-        // An archive that could not be opened is assumed to be encrypted, which is the default.
-        if passed().filter(|it| it.is_unencrypted_archive).count() < cluster.archives.len() {
-            host::warn_of_unencrypted_snapshots(context, cluster);
-        }
         let named = |conflict| format!("cluster {}: {conflict}", cluster.name);
         conflicts.extend(passed().flat_map(|it| &it.conflicts).map(named));
         let files = files.finish(deadline);
@@ -187,6 +181,17 @@ fn start_cluster_checks(
         let ledger = cluster.auto_recovery.as_ref().map(|settings| settings.archive.clone());
         checks.push(RunningCheck::start(subject, move || {
             storage::check_archive(&context, &archive, &writer, ledger.as_deref())
+        }));
+    }
+    let is_remote = |to: &String| to.contains("://") && !to.starts_with("file://");
+    let uses_archive_keys = |job: &Snapshots| {
+        !job.unencrypted && job.recipients.is_empty() && job.to.iter().any(is_remote)
+    };
+    if !cluster.archives.is_empty() && cluster.snapshots.iter().any(uses_archive_keys) {
+        let configured = context.with_config(path, Some(&cluster.name));
+        let spool = config.spool_dir_of(cluster);
+        checks.push(RunningCheck::start("snapshot encryption".to_owned(), move || {
+            storage::check_snapshot_recipients(&configured?, &spool)
         }));
     }
     for job in &cluster.snapshots {

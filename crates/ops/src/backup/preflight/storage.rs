@@ -6,6 +6,7 @@ use crate::access::archive::open_configured;
 use crate::access::host_pins::with_agent_remedy;
 use crate::access::key_files::{read_identity_files, with_signing_key};
 use crate::access::key_pin::KeyPin;
+use crate::access::snapshots::ArchiveRecipients;
 use crate::access::storage_check::{ensure_can_coordinate, ensure_writes_are_conditional};
 use crate::access::store;
 use crate::runtime::context::Context;
@@ -47,6 +48,22 @@ pub(super) fn check_destination(
             Ok(format!("{place} is writable").into())
         }
     }
+}
+
+/// Checks that this host knows how to encrypt the snapshots in object storage whose job names no recipients.
+pub(super) fn check_snapshot_recipients(
+    context: &Context,
+    spool: &Path,
+) -> Result<CheckSuccess, Failure> {
+    let found = ArchiveRecipients::find(context, spool).map_err(|failure| {
+        failure.remedy("set `recipients` on each snapshot job that writes to a URL, or `unencrypted: true` to save plain text")
+    })?;
+    let detail = if found.recipients.is_empty() {
+        "no archive is encrypted, so snapshots are not encrypted by default"
+    } else {
+        "snapshots in object storage are encrypted to the recipients of the archives"
+    };
+    Ok(detail.to_owned().into())
 }
 
 /// Refuses a destination that every run of its job would refuse. Nothing is contacted.
@@ -115,8 +132,7 @@ pub(super) fn check_archive(
             write_test_object(context, archive.store(), settings.prune.is_some(), create)?;
         }
     }
-    let is_unencrypted_archive = !archive.is_encrypted();
-    let encryption = if is_unencrypted_archive {
+    let encryption = if !archive.is_encrypted() {
         "not encrypted"
     } else if settings.identities.is_empty() {
         "encrypted; this host has no private key"
@@ -125,7 +141,7 @@ pub(super) fn check_archive(
         "encrypted; the configured private key matches"
     };
     let detail = format!("{} is writable and {encryption}", settings.place);
-    Ok(CheckSuccess { detail, is_unencrypted_archive, conflicts })
+    Ok(CheckSuccess { detail, conflicts })
 }
 
 /// The configured jobs that can never work with this archive's encryption.

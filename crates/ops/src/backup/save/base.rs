@@ -67,8 +67,8 @@ impl ArchiveTarget {
             .unwrap_or_else(|_| archive.clone());
         Ok(Self {
             archive,
+            pin: pin.with_recipients(reader.recipients()),
             reader,
-            pin,
             is_full: options.full,
             allows_history_loss: options.allow_history_loss,
             initial_log_ranges,

@@ -7,6 +7,7 @@ mod mounts;
 mod object;
 mod previous;
 mod publish;
+mod recipients;
 mod report;
 mod shared;
 #[cfg(test)]
@@ -37,6 +38,7 @@ use rekindle_os::advice;
 use jiff::Timestamp;
 use previous::PreviousSnapshot;
 use publish::UnpublishedSnapshot;
+use recipients::DefaultEncryption;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{EncryptedHeader, Recipient, SnapshotOrigin, Upload};
 use rekindle_capture::snapshot::{
@@ -115,12 +117,18 @@ pub(crate) fn save_from(
     connect: impl FnOnce() -> Result<Connection, Failure>,
 ) -> Result<Outcome, Failure> {
     let pattern = options.store.location(options.target.as_deref())?;
-    let recipients = encrypted::recipients(context, options, &pattern)?;
-    if let Some(outcome) = shared::save(context, options, &pattern, &recipients)? {
+    let requested = recipients::requested(context, options, &pattern)?;
+    if let Some(outcome) = shared::save(context, options, &pattern, requested.as_deref())? {
         return Ok(outcome);
     }
     let named_at = Timestamp::now();
-    let target = SaveTarget::new(context, options, pattern.clone(), &recipients, named_at)?;
+    let target = SaveTarget::new(
+        context,
+        options,
+        pattern.clone(),
+        requested.as_deref().unwrap_or_default(),
+        named_at,
+    )?;
     if options.naming.name.is_some() && !matches!(target, SaveTarget::Archive(_)) {
         return Err(Failure::usage(
             "--name requires an archive, and the target is a snapshot file",
@@ -128,7 +136,7 @@ pub(crate) fn save_from(
         .remedy("remove --name, and put the name into the file's name"));
     }
     let connection = connect()?;
-    let previous = target.previous(context, &pattern, options)?;
+    let previous = target.protected_snapshot(context, &pattern, options)?;
     let calls = context.calls()?;
     let spool = Spool::new(context, options.spool.directory(), "any")?;
     let archive = match &target {
@@ -144,6 +152,15 @@ pub(crate) fn save_from(
     let timeout = options.connect.command_timeout.unwrap_or(Duration::from_secs(5));
     let mut candidates =
         calls.wait(select_members(context, &client, options.without_quorum, timeout))?;
+    let default = DefaultEncryption {
+        context,
+        options,
+        target: &target,
+        pattern: &pattern,
+        previous: previous.as_ref(),
+        cluster_id: candidates.members.first().map(|(_, status)| status.header.cluster_id),
+    };
+    let recipients = requested.map_or_else(|| default.recipients(), Ok)?;
     let mut is_requeued = false;
     loop {
         let member = candidates.members.remove(0);
@@ -216,14 +233,14 @@ impl SaveTarget {
         let is_url = pattern.contains("://");
         let text = if is_url { expand_date_patterns(&pattern, named_at)? } else { pattern.clone() };
         if let Some(archive) = try_open_archive_or_snapshot(context, &text, &options.store)? {
-            if !recipients.is_empty() {
+            if !recipients.is_empty() || (options.encryption.unencrypted && archive.is_encrypted())
+            {
                 let message = format!(
-                    "cannot set recipients for {text}: it is an archive, and an archive's \
+                    "cannot set the encryption for {text}: it is an archive, and an archive's \
                      encryption is set when it is created"
                 );
-                return Err(
-                    Failure::usage(message).remedy("remove --recipient and --recipients-file")
-                );
+                return Err(Failure::usage(message)
+                    .remedy("remove --recipient, --recipients-file and --unencrypted"));
             }
             rekindle_os::fs::set_private_umask();
             return Ok(Self::Archive(Box::new(base::ArchiveTarget::new(
@@ -285,6 +302,16 @@ impl SaveTarget {
         Ok(Self::File { path: file, known, spool })
     }
 
+    /// The previous snapshot, unless the user allows the loss of its history.
+    fn protected_snapshot(
+        &self,
+        context: &Context,
+        pattern: &str,
+        options: &SaveOptions,
+    ) -> Result<Option<PreviousSnapshot>, Failure> {
+        if options.allow_history_loss { Ok(None) } else { self.previous(context, pattern, options) }
+    }
+
     /// The snapshot with which the new one is compared: the one it replaces, or else the newest
     /// that matches the target's date pattern.
     fn previous(
@@ -298,9 +325,6 @@ impl SaveTarget {
             Self::Object(object) => (Storage::Objects(object.store.clone()), object.name.clone()),
             Self::Archive(_) | Self::Stdout(_) => return Ok(None),
         };
-        if options.allow_history_loss {
-            return Ok(None);
-        }
         Ok(PreviousSnapshot::replaced_by(context, storage, &name)?
             .or_else(|| PreviousSnapshot::newest_in_series(context, pattern, &options.store)))
     }

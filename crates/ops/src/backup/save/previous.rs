@@ -72,6 +72,12 @@ impl PreviousSnapshot {
         Some(Self { storage, name, stored, is_replaced: false })
     }
 
+    /// The location of this snapshot, if it is encrypted and the new one replaces it or follows it in object storage.
+    pub(super) fn requires_encryption(&self) -> Option<String> {
+        let is_exposed = self.is_replaced || matches!(self.storage, Storage::Objects(_));
+        (self.stored.is_encrypted && is_exposed).then(|| self.storage.location(&self.name))
+    }
+
     pub(super) fn lineage(&self) -> Option<&Lineage> {
         self.stored.lineage.as_ref()
     }
@@ -83,10 +89,6 @@ impl PreviousSnapshot {
         new: &Lineage,
         recipients: &[Recipient],
     ) -> Result<Option<String>, Failure> {
-        if self.stored.is_encrypted && recipients.is_empty() {
-            context.warn(format!("the previous snapshot {} is encrypted, and this one is not. Add --recipient to encrypt it",
-                self.storage.location(&self.name)));
-        }
         let preserve = || {
             let copy = self.storage.preserve(&self.name, &self.stored, recipients)?;
             Ok::<_, Failure>(self.storage.location(&copy))

@@ -5,6 +5,7 @@
 //! is not possible, a destination takes its own snapshot. The caller removes the shared files.
 
 use super::publish::UnpublishedSnapshot;
+use super::recipients::DefaultEncryption;
 use super::report::SavedSnapshot;
 use super::{SaveAttempt, SaveOptions, SaveTarget};
 use crate::access::spool::Spool;
@@ -92,22 +93,38 @@ pub(super) fn save(
     context: &Context,
     options: &SaveOptions,
     pattern: &str,
-    recipients: &[Recipient],
+    requested: Option<&[Recipient]>,
 ) -> Result<Option<Outcome>, Failure> {
     let Some(directory) = &options.shared_directory else { return Ok(None) };
     let origin = fs::read(directory.join(ORIGIN_FILE)).unwrap_or_default();
     let Ok(origin) = serde_json::from_slice::<Origin>(&origin) else { return Ok(None) };
     let Ok(named_at) = Timestamp::from_second(origin.named_at) else { return Ok(None) };
     let Some(file) = shared_file(directory) else { return Ok(None) };
-    let target = SaveTarget::new(context, options, pattern.to_owned(), recipients, named_at)?;
+    let target = SaveTarget::new(
+        context,
+        options,
+        pattern.to_owned(),
+        requested.unwrap_or_default(),
+        named_at,
+    )?;
     if matches!(target, SaveTarget::Archive(_)) {
         return Ok(None);
     }
-    let previous = target.previous(context, pattern, options)?;
+    let previous = target.protected_snapshot(context, pattern, options)?;
+    let default = DefaultEncryption {
+        context,
+        options,
+        target: &target,
+        pattern,
+        previous: previous.as_ref(),
+        cluster_id: None,
+    };
+    let recipients =
+        requested.map_or_else(|| default.recipients(), |requested| Ok(requested.to_vec()))?;
     let attempt = SaveAttempt {
         context,
         target: &target,
-        recipients,
+        recipients: &recipients,
         previous: previous.as_ref(),
         pattern,
         store: &options.store,
