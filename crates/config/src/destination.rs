@@ -203,6 +203,12 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
+    /// Whether the archives of the cluster decide how the snapshots of a destination are encrypted.
+    pub fn uses_archive_recipients(&self, destination: &str) -> bool {
+        let is_remote = destination.contains("://") && !destination.starts_with("file://");
+        is_remote && !self.unencrypted && self.recipients.is_empty()
+    }
+
     /// Parses the public keys to encrypt to.
     ///
     /// # Errors

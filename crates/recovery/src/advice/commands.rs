@@ -11,6 +11,7 @@ use crate::health::{ObservedMember, Side};
 use crate::member::data_dir::wal_metadata;
 use crate::remedy::{Action, input};
 use rekindle_ops::access::arguments::ToArgs;
+use rekindle_ops::access::snapshots::job_encrypts;
 use rekindle_ops::backup::host_files::local_hostname;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions};
@@ -301,7 +302,7 @@ impl Advisor<'_> {
     /// [`Self::recover`] with a snapshot that the agent has saved.
     fn recover_snapshot(&self, file: &str) -> ShellCommand {
         let job = self.context.cluster().and_then(|cluster| cluster.snapshots_to(file));
-        let is_encrypted = job.is_some_and(|job| !job.recipients.is_empty());
+        let is_encrypted = job.is_some_and(|job| job_encrypts(self.context, job, file));
         let topic = Topic { is_locked: self.keys.identities.is_empty(), ..Topic::default() };
         let keys = if is_encrypted { self.key_flags(topic) } else { Vec::new() };
         self.recover().inputs(keys).location(file)

@@ -28,6 +28,7 @@ use rekindle_ops::access::archive::{
 };
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::key_files::unlock;
+use rekindle_ops::access::snapshots::job_encrypts;
 use rekindle_ops::local_etcd::procedure::{self, Procedure};
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::runtime::context::Context;
@@ -468,16 +469,17 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn snapshots_section(&self) -> String {
-        let (unencrypted, encrypted): (Vec<_>, Vec<_>) =
-            self.snapshot_jobs().partition(|job| job.recipients.is_empty());
+        let destinations =
+            self.snapshot_jobs().flat_map(|job| job.to.iter().map(move |to| (job, to)));
+        let (encrypted, unencrypted): (Vec<_>, Vec<_>) =
+            destinations.partition(|(job, to)| job_encrypts(self.context, job, to));
         let mut text = String::new();
         if !unencrypted.is_empty() {
             text += "\n## Plain snapshots\n\nRestore these with `rekindle restore` or `etcdutl \
                  snapshot restore`. No key is needed.\n\n";
-            unencrypted
-                .iter()
-                .flat_map(|job| &job.to)
-                .for_each(|place| _ = writeln!(text, "- {}", code(place)));
+            for (_, place) in unencrypted {
+                let _ = writeln!(text, "- {}", code(place));
+            }
         }
         if !encrypted.is_empty() {
             let identity = input::IDENTITY_FILE.name;
@@ -488,11 +490,13 @@ impl<'a> RunbookFacts<'a> {
                  private key is kept at: {BLANK}\n"
             );
         }
-        for job in encrypted {
-            let keys = plain(&job.recipients.join(", "));
-            job.to
-                .iter()
-                .for_each(|place| _ = writeln!(text, "- {}, encrypted to {keys}", code(place)));
+        for (job, place) in encrypted {
+            let keys = if job.recipients.is_empty() {
+                "the recipients of the encrypted archives".to_owned()
+            } else {
+                plain(&job.recipients.join(", "))
+            };
+            let _ = writeln!(text, "- {}, encrypted to {keys}", code(place));
         }
         text
     }

@@ -5,6 +5,7 @@ use crate::remedy::input;
 use rekindle_archive::Archive;
 use rekindle_etcd::header::is_age_file;
 use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::snapshots::job_encrypts;
 use rekindle_ops::backup::host_files::local_hostname;
 use rekindle_ops::local_etcd::procedure::{BackupArgs, ProcedureValues};
 use rekindle_ops::local_etcd::{LocalEtcd, distributions_on_host};
@@ -88,7 +89,7 @@ impl SourceArgs {
             Some(head) => is_age_file(&head),
             None => job.map_or_else(
                 || Path::new(location).extension().is_some_and(|ending| ending == "age"),
-                |job| !job.recipients.is_empty(),
+                |job| job_encrypts(context, job, location),
             ),
         };
         let is_database =
@@ -111,9 +112,12 @@ impl SourceArgs {
     /// first the plain ones, then the encrypted ones.
     pub(super) fn snapshots(context: &Context) -> Vec<Self> {
         let jobs = context.cluster().map_or(&[][..], |cluster| &cluster.snapshots);
+        let destinations = jobs.iter().flat_map(|job| job.to.iter().map(move |to| (job, to)));
+        let are_plain: Vec<_> =
+            destinations.map(|(job, to)| !job_encrypts(context, job, to)).collect();
         let kinds = [("a snapshot", true), ("an encrypted snapshot", false)].into_iter();
         kinds
-            .filter(|(_, is_plain)| jobs.iter().any(|job| job.recipients.is_empty() == *is_plain))
+            .filter(|(_, is_plain)| are_plain.contains(is_plain))
             .map(|(name, is_plain)| Self {
                 name: name.to_owned(),
                 identity: (!is_plain).then(|| value_flag("identity", input::IDENTITY_FILE)),

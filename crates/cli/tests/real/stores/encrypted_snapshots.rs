@@ -170,7 +170,11 @@ fn the_agent_encrypts_and_prunes_only_its_remote_snapshots() {
 ",
         scene.bucket.url("s/%s.db")
     );
-    let mut agent = Guarding::start(&scene.place.configure("state", &scene.cluster, "", &fields));
+    let config = scene.place.configure("state", &scene.cluster, "", &fields);
+    let runbook = done(["runbook", "--config", config.to_str().unwrap()]);
+    let (_, encrypted) = runbook.split_once("## Encrypted snapshots").unwrap();
+    assert!(encrypted.contains(&scene.bucket.url("s/%s.db")), "{runbook}");
+    let mut agent = Guarding::start(&config);
     (0..3).for_each(|_| _ = agent.wait_for("snapshot-a-2: job succeeded"));
     agent.stop();
     let plan = done(scene.command("prune-snapshots", "s/%s.db", &["--keep-last=9", "--dry-run"]));

@@ -10,6 +10,7 @@ use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::ReadKeyOptions;
 use rekindle_archive::{Archive, Recipient};
+use rekindle_config::Snapshots;
 use rekindle_protocol::exit::Code;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
@@ -87,6 +88,20 @@ impl ArchiveRecipients {
             ))
         })
     }
+}
+
+/// Whether a job of the selected cluster encrypts the snapshots of a destination. No archive is contacted: one that this
+/// host has not pinned counts as encrypted if it has a private key in the configuration.
+pub fn job_encrypts(context: &Context, job: &Snapshots, destination: &str) -> bool {
+    let is_encrypted = |archive: &rekindle_config::Archive| {
+        let kept = context
+            .spool_dir()
+            .and_then(|spool| HostPins::kept_recipients(context, &spool, archive));
+        kept.map_or(!archive.identities.is_empty(), |kept| !kept.is_empty())
+    };
+    let mut archives = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);
+    !job.recipients.is_empty()
+        || (job.uses_archive_recipients(destination) && archives.any(is_encrypted))
 }
 
 /// Opens and unlocks an archive on another thread, which ends with the process if the storage never responds.

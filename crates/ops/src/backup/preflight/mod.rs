@@ -183,10 +183,8 @@ fn start_cluster_checks(
             storage::check_archive(&context, &archive, &writer, ledger.as_deref())
         }));
     }
-    let is_remote = |to: &String| to.contains("://") && !to.starts_with("file://");
-    let uses_archive_keys = |job: &Snapshots| {
-        !job.unencrypted && job.recipients.is_empty() && job.to.iter().any(is_remote)
-    };
+    let uses_archive_keys =
+        |job: &Snapshots| job.to.iter().any(|to| job.uses_archive_recipients(to));
     if !cluster.archives.is_empty() && cluster.snapshots.iter().any(uses_archive_keys) {
         let configured = context.with_config(path, Some(&cluster.name));
         let spool = config.spool_dir_of(cluster);
