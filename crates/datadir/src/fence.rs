@@ -5,6 +5,7 @@
 //! <data-dir>.fenced-<id>     the previous data; never deleted
 //! <data-dir>.staged-<id>     the new data, while it is being built
 //! <data-dir>.undone-<id>     the new data, after a rollback
+//! <data-dir>.kept-<id>       staged data that may be the last copy of its source
 //! <data-dir>.recovery-<id>.json   what a resume or a rollback must know
 //! ```
 //!
@@ -25,6 +26,9 @@ const BLOCKER_PREFIX: &str =
     "This file keeps etcd from starting: rekindle has fenced its data directory.\nFence: ";
 /// Maximum length of a fence ID, in bytes.
 const ID_MAX: usize = 64;
+/// The name of a file in `member` that describes the source of complete staged data. No step of a fence
+/// deletes data that has this file, because the source may be gone.
+pub const ORIGIN_FILE: &str = "rekindle-origin.json";
 
 /// A fence on a data directory. Creating this value does not create the fence: [`Self::put`] does.
 #[derive(Clone, Debug)]
@@ -76,6 +80,11 @@ impl<'a> Fence<'a> {
         Self::new(&place.for_fence(disk, id)?, id)
     }
 
+    /// The ID of the fence's operation.
+    pub fn id(&self) -> &'a str {
+        self.id
+    }
+
     /// The path that the fence replaces: the data directory, or `member` below it.
     pub fn exchanged(&self) -> &Path {
         &self.place.swapped
@@ -109,7 +118,7 @@ impl<'a> Fence<'a> {
         self.place.wal.as_ref().map(|wal| self.wal_path(wal, "fenced"))
     }
 
-    /// Removes the staged data, unless it has been installed.
+    /// Like [`Self::remove_staged`], unless the staged data has been installed.
     pub fn clear_staged(&self, disk: &dyn Disk) -> Result<(), Error> {
         match self.state(disk)? {
             Fenced::Opened => Ok(()),
@@ -158,8 +167,7 @@ impl<'a> Fence<'a> {
             self.id
         );
         let path = self.place.swapped.clone();
-        let exists = disk.stat(&path).at("inspecting", &path)?.is_some();
-        if exists && self.state(disk)? == Fenced::Opened {
+        if exists(disk, &path)? && self.state(disk)? == Fenced::Opened {
             return Err(Error::NotFenced { path, id: self.id.to_owned() });
         }
         if !is_directory(disk, &self.set_aside())? {
@@ -370,14 +378,41 @@ impl<'a> Fence<'a> {
         remove_tree_if_exists(disk, &fenced)
     }
 
-    /// Removes the staged directories, whatever the state of the fence. The data directory goes last,
-    /// because its existence shows that something was staged.
+    /// Removes the staged directories, whatever the state of the fence. A data directory that has an
+    /// [`ORIGIN_FILE`] gets a `kept` name instead. It goes last, because its existence shows that something
+    /// was staged.
     pub fn remove_staged(&self, disk: &dyn Disk) -> Result<(), Error> {
         if let Some(log) = self.staged_wal_dir() {
             unblock(disk, &log)?;
             remove_tree_if_exists(disk, &log)?;
         }
-        remove_tree_if_exists(disk, &self.staged_data_dir())
+        let staged = self.staged_data_dir();
+        let member = staged.join("member");
+        if is_directory(disk, &staged)?
+            && is_directory(disk, &member)?
+            && exists(disk, &member.join(ORIGIN_FILE))?
+        {
+            let kept = self.beside(&self.place.swapped, "kept");
+            return rename_to_free_name(disk, &staged, &kept);
+        }
+        remove_tree_if_exists(disk, &staged)
+    }
+
+    /// Lets an opened fence be put again. The data that it moved aside earlier gets a name that ends in a number.
+    ///
+    /// # Errors
+    /// [`Error::FencedBy`]; [`Error::Io`].
+    pub fn retire(&self, disk: &dyn Disk) -> Result<(), Error> {
+        if self.state(disk)? == Fenced::Yes {
+            return Ok(());
+        }
+        // The data directory goes last, because its existence shows that the fence was opened.
+        for aside in self.set_aside_wal().into_iter().chain([self.set_aside()]) {
+            if is_directory(disk, &aside)? {
+                rename_to_free_name(disk, &aside, &aside)?;
+            }
+        }
+        Ok(())
     }
 
     fn beside(&self, path: &Path, word: &str) -> PathBuf {
@@ -475,6 +510,23 @@ fn blocked_by(disk: &dyn Disk, path: &Path) -> Result<Option<String>, Error> {
 
 fn is_directory(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
     Ok(disk.stat(path).at("inspecting", path)?.is_some_and(|found| found.is_directory))
+}
+
+fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
+    Ok(disk.stat(path).at("inspecting", path)?.is_some())
+}
+
+/// Renames `from` to the first of `name`, `name-2`, `name-3` and so on that does not exist.
+fn rename_to_free_name(disk: &dyn Disk, from: &Path, name: &Path) -> Result<(), Error> {
+    let mut to = name.to_owned();
+    let mut number = 1_u32;
+    while exists(disk, &to)? {
+        number += 1;
+        to = name.to_owned();
+        to.as_mut_os_string().push(format!("-{number}"));
+    }
+    disk.rename(from, &to).at("renaming", from)?;
+    disk.sync_directory(&parent(&to)).at("syncing", &parent(&to))
 }
 
 /// Writes a blocker file, and makes it durable.

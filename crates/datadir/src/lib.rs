@@ -30,7 +30,7 @@ pub use assemble::{assemble, assemble_learner};
 pub use digest::SnapshotDigest;
 pub use disk::{Disk, Identity, Lock, NewFile, Stat};
 pub use error::Error;
-pub use fence::{Fence, Fenced, fence_at};
+pub use fence::{Fence, Fenced, ORIGIN_FILE, fence_at};
 pub use paths::{Place, WalPlace};
 pub use real::{RealDisk, free_space};
 pub use restore::{

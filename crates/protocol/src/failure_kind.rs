@@ -70,6 +70,8 @@ pub enum FailureKind {
     HostUnreachable,
     /// No host has usable data, and there is no backup.
     NothingToRecover,
+    /// etcd was recovered and needs no further repair, but an API server or a Node is not ready.
+    KubernetesNotReady,
     /// A member's data belongs to a cluster that automatic recovery does not know.
     UnknownCluster,
     /// An object in the ledger of automatic recovery is invalid.

@@ -12,6 +12,7 @@ use rekindle_archive::{Store, StoreError};
 use rekindle_os::child::OnFreeze;
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::diagnostics::CommandFailure;
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::health::{Decision, HealthReport, Next, STATE_FILE, Step};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -264,6 +265,17 @@ impl Repairer<'_> {
             program.run_with(&args, &context.stop, REPAIR_TIMEOUT, OnFreeze::Continue, on_message);
         let (outcome, why) = match ended {
             Ok(ended) if ended.code == Some(0) => (Outcome::Done, None),
+            // The member was replaced, and another repair would not help the API server.
+            Ok(ended)
+                if ended
+                    .failure
+                    .as_ref()
+                    .is_some_and(|it| it.kind == FailureKind::KubernetesNotReady) =>
+            {
+                let why = ended.failure.map(|failure| failure.reason());
+                why.iter().for_each(|why| context.log(Level::Warning, Some(JOB), &**why));
+                (Outcome::Done, why)
+            }
             Ok(_) if context.stop.is_set() => (Outcome::Interrupted, None),
             Ok(ended) => (Outcome::from_exit_code(ended.code), ended.failure.map(|it| it.reason())),
             Err(error) => (Outcome::Failed, Some(error.to_string())),

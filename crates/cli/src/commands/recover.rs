@@ -37,5 +37,6 @@ pub(crate) fn run(context: &Context, args: &RecoverArgs) -> Result<(), Failure> 
     // Released programs may have ETCDCTL_WRITE_OUT set, so only the flag selects a report.
     let format = args.output.format.filter(|format| *format != Format::Table);
     let report = recover(context, &args.options, format.is_some())?;
-    format.map_or(Ok(()), |format| output::print_report(&report, format))
+    format.map_or(Ok(()), |format| output::print_report(&report, format))?;
+    report.status()
 }

@@ -36,5 +36,6 @@ pub(crate) fn run(context: &Context, args: &ReplaceArgs) -> Result<(), Failure> 
         return report.status();
     }
     let report = replace(context, &args.options, format.is_some())?;
-    format.map_or(Ok(()), |format| output::print_report(&report, format))
+    format.map_or(Ok(()), |format| output::print_report(&report, format))?;
+    report.status()
 }

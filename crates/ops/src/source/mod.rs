@@ -605,6 +605,14 @@ impl Source {
         })
     }
 
+    /// Reads all of the source's data, and verifies the checksums that it has. An interrupt does not end this.
+    pub fn read_through(&self) -> Result<(), Failure> {
+        match self.kind {
+            SourceKind::Snapshot(_) => self.verify_digest(&AtomicBool::new(false)).map(drop),
+            _ => self.hash_kv(&HashRequest::default()).map(drop),
+        }
+    }
+
     /// Verifies the file's CRC-32C against `want`, which was computed when the file was written.
     pub(crate) fn verify_crc(&self, want: u32, stop: &AtomicBool) -> Result<(), Failure> {
         let mut crc = Crc32c::new();

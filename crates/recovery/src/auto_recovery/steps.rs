@@ -12,6 +12,7 @@ use super::messages::{
     LedgerPoint, PlanRecord, Succession, Suspicion, Vote, invalid_object, origin_only,
 };
 use super::{AutoRecoveryHost, empty_start, restore_point};
+use crate::member::copies::Origin;
 use crate::member::steps::{self, StateAfterUndo};
 use crate::member::{StagedSummary, data_dir};
 use crate::plan::auto_recovery::{
@@ -20,6 +21,7 @@ use crate::plan::auto_recovery::{
 use crate::plan::members::share_url;
 use crate::plan::recover::Voter;
 use crate::remedy::Action;
+use rekindle_archive::points::MemberEvidence;
 use rekindle_archive::position::Relation;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_etcd::Revision;
@@ -60,6 +62,19 @@ impl AutoRecoveryHost<'_> {
         }))
     }
 
+    /// Stops etcd, and succeeds only if the data directory is then seen to be fenced.
+    fn fence(&self, epoch: Epoch) -> Result<(), Failure> {
+        let id = self.fence_id(epoch);
+        steps::fence(&self.local, &id, FENCE_REASON)?;
+        if fence_at(&RealDisk, &self.local.paths)? == Some(id) {
+            return Ok(());
+        }
+        Err(Failure::new(
+            Code::Failed,
+            "etcd may still be running: its data directory is not fenced",
+        ))
+    }
+
     /// Reconciles the data directory's fence with this host's saved promise to keep etcd stopped. A
     /// missing fence is recreated unless the promise is already fulfilled.
     pub(super) fn reconcile_fence(&mut self, contents: &LedgerContents) -> Result<(), Failure> {
@@ -86,7 +101,7 @@ impl AutoRecoveryHost<'_> {
                     self.durable.fenced = None;
                     return self.durable.save(self.context);
                 }
-                steps::fence(&self.local, &self.fence_id(Epoch(epoch)), FENCE_REASON)
+                self.fence(Epoch(epoch))
             }
             (Some(FencePromise { epoch, is_kept: true }), None) => {
                 self.finish_release(Epoch(epoch), contents)
@@ -219,7 +234,7 @@ impl AutoRecoveryHost<'_> {
             }
             Step::Fence(epoch) => {
                 self.save_promise(*epoch)?;
-                steps::fence(&self.local, &self.fence_id(*epoch), FENCE_REASON)?;
+                self.fence(*epoch)?;
                 "stopped etcd, and blocked it from starting on the old data directory".to_owned()
             }
             Step::Vote(epoch) => self.vote(*epoch, contents)?,
@@ -283,7 +298,12 @@ impl AutoRecoveryHost<'_> {
             host.wait_until_running()
         };
         self.fulfill_promise(start, id.clone())?;
-        Ok("started etcd with its existing data".to_owned())
+        let state = if data_dir::is_running(&self.local.paths)? {
+            "started etcd with its existing data"
+        } else {
+            "moved the existing data back, but etcd is not running"
+        };
+        Ok(state.to_owned())
     }
 
     fn vote(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<String, Failure> {
@@ -576,14 +596,18 @@ impl AutoRecoveryHost<'_> {
             },
             ..RestoreOptions::default()
         };
-        steps::stage(self.context, &self.local, &id, &from, initial_cluster, &options)
+        let origin = Origin {
+            evidence: Some(MemberEvidence::of_status(point.cluster, *revision)),
+            ..Origin::of_backup(&format!("{place}@{timeline}:{revision}"), *revision)
+        };
+        steps::stage(self.context, &self.local, &id, &from, Some(origin), initial_cluster, &options)
     }
 
     fn restore(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<String, Failure> {
         let planned = require_plan(contents, epoch)?;
         if self.durable.fenced.is_none() {
             self.save_promise(epoch)?;
-            steps::fence(&self.local, &self.fence_id(epoch), FENCE_REASON)?;
+            self.fence(epoch)?;
         }
         let revision_bump = contents.revision_bump(epoch, &planned.point);
         let restored =

@@ -1,7 +1,10 @@
 //! A backup that a cluster can be restored from, and the options with which the hosts restore it.
 
 use super::RecoverOptions;
-use crate::member::{BackupLabel, HostReport, ReplayReport, VotersAt};
+use super::goal::FROM_KEPT;
+use super::world::{DataCopy, Host};
+use crate::member::copies::{Origin, RestoredCopy};
+use crate::member::{BackupLabel, HostReport, ReplayReport, VoterSets, VotersAt};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_etcd::restore::{DEFAULT_BUMP, DEFAULT_QUOTA};
@@ -58,6 +61,8 @@ pub(crate) struct Backup {
     pub _open_file: Option<Arc<File>>,
     /// The opened restore point, if the source is an archive.
     pub point: Option<Arc<Source>>,
+    /// The host that has the data, if the backup is a copy that an earlier recovery has kept.
+    pub kept: Option<(Host, RestoredCopy)>,
 }
 
 /// A stopped member's data directory, such as one that a fence moved aside.
@@ -82,6 +87,48 @@ impl Backup {
         Self { name, revision, highest_revision: revision, ..Self::default() }
     }
 
+    /// A host's copy, in the place of its source. It has the source's revision, and not its own bumped one.
+    pub(super) fn of_kept(host: &Host, copy: &RestoredCopy) -> Self {
+        let Origin { label, revision, .. } = &copy.origin;
+        let voters = VoterSets { likely: copy.voters.clone(), ..VoterSets::default() };
+        Self {
+            cluster: copy.origin.cluster(),
+            voters: vec![VotersAt { revision: *revision, voters }],
+            kept: Some((host.clone(), copy.clone())),
+            ..Self::new(format!("the kept copy of {label}"), *revision)
+        }
+    }
+
+    /// What a host stores with the data that it has restored from this backup.
+    pub(super) fn origin(&self) -> Origin {
+        if let Some((_, copy)) = &self.kept {
+            return copy.origin.clone();
+        }
+        let location = self.exact_point().unwrap_or_else(|| self.name.to_string());
+        let of_archive = self.cluster.map(|id| MemberEvidence::of_status(id, self.revision));
+        Origin {
+            label: self.name.to_string(),
+            revision: self.revision,
+            member: None,
+            // The source of a salvage is corrupt.
+            location: (!self.is_salvaged).then_some(location),
+            evidence: self.directory.as_ref().map(|it| it.evidence.clone()).or(of_archive),
+        }
+    }
+
+    /// The place from which the backup's history is read.
+    pub(super) fn data_copy(&self) -> DataCopy<'_> {
+        match &self.kept {
+            Some((host, copy)) => DataCopy::Kept(host, &copy.path),
+            None => DataCopy::Backup(self),
+        }
+    }
+
+    /// The value of `--from` that chooses this backup.
+    pub(super) fn choice(&self) -> &'static str {
+        if self.kept.is_some() { FROM_KEPT } else { "backup" }
+    }
+
     /// The `ARCHIVE@POINT` that selects this restore point, even if another history has its revision.
     pub(super) fn exact_point(&self) -> Option<String> {
         let source = self.restore.source.as_ref()?.display();
@@ -93,7 +140,7 @@ impl Backup {
     }
 
     pub(crate) fn is_archive(&self) -> bool {
-        self.file.is_none()
+        self.file.is_none() && self.kept.is_none()
     }
 
     /// Makes `options` name exactly this backup, whatever reaches its archive later. Unless the user

@@ -13,6 +13,9 @@ use std::time::Duration;
 /// The default timeout for a new member to catch up with the cluster.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_hours(1);
 
+/// The value of `--from` that chooses the newest copy which an earlier recovery has kept.
+pub(super) const FROM_KEPT: &str = "kept";
+
 /// The result that the user wants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Intent {
@@ -133,6 +136,15 @@ impl Goal {
 
     pub(super) fn chosen_source(&self) -> Option<&str> {
         self.options.data.from.as_deref()
+    }
+
+    /// The name of the member whose data the user has chosen.
+    pub(super) fn chosen_member(&self) -> Option<&str> {
+        self.chosen_source().filter(|from| !matches!(*from, "start" | "backup" | FROM_KEPT))
+    }
+
+    pub(super) fn chooses_kept_copy(&self) -> bool {
+        self.chosen_source() == Some(FROM_KEPT)
     }
 
     pub(super) fn catch_up(&self) -> Duration {

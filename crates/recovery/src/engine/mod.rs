@@ -46,9 +46,20 @@ pub struct RecoveryReport {
     plan: Option<PlanReport>,
     /// `None` in a dry run.
     outcome: Option<Outcome>,
+    /// A part of the requested state that was not observed. It calls for no rollback.
+    #[serde(skip)]
+    shortfall: Option<Failure>,
 }
 
 impl RecoveryReport {
+    /// The status with which the command ends, after it has printed this report.
+    ///
+    /// # Errors
+    /// All steps have run, but a part of the requested state was not observed.
+    pub fn status(&self) -> Result<(), Failure> {
+        self.shortfall.clone().map_or(Ok(()), Err)
+    }
+
     /// See [`PlanReport::sentences`].
     pub(crate) fn plan_sentences(&self) -> (Vec<String>, Vec<String>) {
         self.plan.as_ref().map(PlanReport::sentences).unwrap_or_default()

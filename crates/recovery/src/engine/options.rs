@@ -143,8 +143,8 @@ impl Default for HostOptions {
 /// Which data is recovered, and how it is read.
 #[derive(Clone, Debug, Default, Args)]
 pub struct DataOptions {
-    /// Source to recover from: `start` (only restart the members), `backup`, or a member's name
-    /// [default: the source that loses the least data]
+    /// Source to recover from: `start` (only restart the members), `backup`, `kept` (the copy that a
+    /// rollback has kept), or a member's name [default: the source that loses the least data]
     #[arg(long, value_name = "SOURCE")]
     pub from: Option<String>,
     /// Restore the given restore point or snapshot only if no host has newer data. If a host has

@@ -9,6 +9,7 @@ use super::goal::Goal;
 use super::plan::{Claim, Objection};
 use crate::etcd_calls::{Change, ClusterView, Query, Reply, Write};
 use crate::host::EtcdExit;
+use crate::member::copies::Origin;
 use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::member::{HostReport, HostStep, MemberIdentity};
 use crate::plan::recover::Voter;
@@ -83,6 +84,8 @@ pub(crate) enum DataCopy<'a> {
     Member(&'a Host),
     /// The data that this recovery has put in place on a host.
     Restored(&'a Host),
+    /// The source of the copy that a host has kept in this directory.
+    Kept(&'a Host, &'a Path),
     Backup(&'a Backup),
 }
 
@@ -142,13 +145,12 @@ pub(crate) trait World: Sync {
         host: &Host,
         change: HostChange<'_>,
     ) -> Result<Vec<u8>, Failure>;
-    /// Builds the database of `restore` on this host, as the input of `step` on all of `hosts`. Returns
-    /// their standard outputs.
+    /// Builds the database of `restore` on this host, as the input of each host's step. Returns their
+    /// standard outputs.
     fn build_on(
         &self,
         permit: &Permit,
-        hosts: &[&Host],
-        step: &HostStep,
+        steps: &[(&Host, HostStep)],
         restore: &RestoreOptions,
     ) -> Result<Vec<Vec<u8>>, Failure>;
     /// Whether a server accepts connections at one of these peer URLs.
@@ -202,6 +204,8 @@ pub(crate) trait World: Sync {
     /// Checks that this host can read a restore point, and that it fits the quota. If it `is_exported`, it
     /// must also fit the spool.
     fn check_archive(&self, restore: &RestoreOptions, is_exported: bool) -> Result<(), Failure>;
+    /// Whether this host can read all of the backup that `origin` names.
+    fn can_read_backup(&self, origin: &Origin) -> bool;
     /// Returns a backup with the label `name`, whose file exists until it is dropped.
     fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure>;
     /// Whether automatic recovery has registered a successor of this cluster.

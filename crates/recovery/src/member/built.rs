@@ -3,6 +3,7 @@
 //! The input of `on-host stage --built` is two sequences of [frames](super::framing): the pages of the
 //! database, and a [`Trailer`]. The coordinator sends the trailer only after it has verified its source.
 
+use super::copies::Origin;
 use super::drain::own_process;
 use super::framing::{FrameWriter, read_frames};
 use super::record::Record;
@@ -130,6 +131,7 @@ pub(super) fn stage(
     local: &LocalMember,
     id: &str,
     from: Option<&str>,
+    origin: Option<Origin>,
     initial_cluster: &str,
     input: impl Read,
 ) -> Result<StagedSummary, Failure> {
@@ -174,7 +176,7 @@ pub(super) fn stage(
         }
         assemble(&RealDisk, &fence, &path, &cluster, member)?;
         leave_note(context, None, &note);
-        steps::record_staged(local, &fence, from)
+        steps::record_staged(local, &fence, from, origin)
     });
     if staged.is_err() {
         let _ = (std::fs::remove_file(&path), fence.clear_staged(&RealDisk));
@@ -222,7 +224,7 @@ fn ensure_stopped(local: &LocalMember, fence: &Fence<'_>) -> Result<(), Failure>
     Err(Failure::refused(message).remedy("stop that server, and run this command again"))
 }
 
-/// Removes the data of recoveries that were killed before they stopped etcd.
+/// Ends the recoveries that were killed before they stopped etcd.
 fn discard_abandoned(local: &LocalMember, fence: &Fence<'_>) -> Result<(), Failure> {
     let records = Record::list(fence);
     for (_, id, _) in

@@ -18,6 +18,9 @@ pub(crate) struct Features {
     pub relays: bool,
     /// `on-host history`, and `on-host fence` with `--point` and `--participants`.
     pub compares: bool,
+    /// `on-host discard`, `on-host stage --origin`, `on-host fence --serving`, and `--kept` for `on-host history`
+    /// and `on-host send`.
+    pub keeps_copies: bool,
     /// The names of further steps.
     pub optional_steps: Vec<String>,
 }
@@ -31,6 +34,7 @@ impl Features {
             copies: true,
             relays: true,
             compares: true,
+            keeps_copies: true,
             optional_steps: OPTIONAL_STEPS.map(str::to_owned).into(),
         }
     }

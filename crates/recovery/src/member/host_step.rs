@@ -1,9 +1,10 @@
 //! The requests that a coordinating host sends to each host, and their execution.
 
 use super::built;
+use super::copies::{self, Marked};
 use super::framing::{FrameWriter, echo};
 use super::report::{Depth, InspectOptions, inspect_host, query_availability};
-use super::steps::{self, StateAfterUndo};
+use super::steps::{self, FenceFacts, StateAfterUndo};
 use super::{LocalMember, MemberOptions, salvage, step_lock};
 use crate::{etcd_calls, host};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand, value_parser};
@@ -20,6 +21,7 @@ use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -73,6 +75,9 @@ pub enum HostStep {
         /// Read the restored data instead of the old data
         #[arg(long)]
         restored: bool,
+        /// Read this copy, which a recovery has kept. Older releases do not know this flag.
+        #[arg(long, conflicts_with = "restored")]
+        kept: Option<PathBuf>,
         /// The request, as JSON
         #[arg(long)]
         request: String,
@@ -96,6 +101,9 @@ pub enum HostStep {
         /// releases do not know this flag.
         #[arg(long, requires = "chosen")]
         prepared: bool,
+        /// The member serves requests, so a rollback waits for it. Older releases do not know this flag.
+        #[arg(long)]
+        serving: bool,
     },
     /// Check that this host can open the backup
     Read {
@@ -113,6 +121,9 @@ pub enum HostStep {
     Send {
         #[arg(long)]
         id: String,
+        /// Send this copy, which a recovery has kept. Older releases do not know this flag.
+        #[arg(long)]
+        kept: Option<PathBuf>,
         /// etcd binary for the entries of the WAL that Rekindle cannot apply itself
         #[arg(long)]
         etcd: Option<PathBuf>,
@@ -177,6 +188,12 @@ pub enum HostStep {
         #[arg(long, value_enum, default_value_t)]
         then: StateAfterUndo,
     },
+    /// Give up a copy whose source can be read. Older releases do not know this step.
+    Discard {
+        /// The directory of the copy
+        #[arg(long)]
+        kept: PathBuf,
+    },
     /// Copy framed data from standard input to standard output, to test the connection
     Echo,
     /// Answer the request of a rebuild on standard input. Older releases do not know this step.
@@ -210,7 +227,7 @@ impl HostStep {
 }
 
 /// The flags of `on-host stage` that older releases do not know.
-#[derive(Clone, Copy, Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct StageOptions {
     /// Read the finished database from standard input, instead of restoring one
     #[arg(long)]
@@ -218,6 +235,9 @@ pub struct StageOptions {
     /// etcd is still running, so leave disk space and disk time for it
     #[arg(long, requires = "built")]
     pub beside_etcd: bool,
+    /// The source of the data, as JSON. The staged data is then kept until `on-host discard` gives it up
+    #[arg(long)]
+    pub origin: Option<String>,
 }
 
 /// The flags keep their released names for every audience.
@@ -234,24 +254,27 @@ impl ToArgs for HostStep {
                 .flag("--initial-cluster", initial_cluster)
                 .switch("--join", *join),
             Self::Etcd { request } => args.arg("etcd").flag("--request", request),
-            Self::History { id, restored, request } => args
+            Self::History { id, restored, kept, request } => args
                 .arg("history")
                 .flag("--id", id)
                 .switch("--restored", *restored)
+                .path("--kept", kept.as_ref())
                 .flag("--request", request),
             Self::Deliver => args.arg("deliver"),
-            Self::Fence { id, chosen, point, participants, prepared } => args
+            Self::Fence { id, chosen, point, participants, prepared, serving } => args
                 .arg("fence")
                 .flag("--id", id)
                 .optional("--chosen", chosen.as_ref())
                 .optional("--point", point.as_ref())
                 .optional("--participants", participants.as_ref())
-                .switch("--prepared", *prepared),
+                .switch("--prepared", *prepared)
+                .switch("--serving", *serving),
             Self::Read { restore } => args.arg("read").group(restore),
             Self::Measure { id, restore } => args.arg("measure").flag("--id", id).group(restore),
-            Self::Send { id, etcd, ready_timeout } => args
+            Self::Send { id, kept, etcd, ready_timeout } => args
                 .arg("send")
                 .flag("--id", id)
+                .path("--kept", kept.as_ref())
                 .path("--etcd", etcd.as_ref())
                 .duration("--serves-within", etcd.as_ref().map(|_| *ready_timeout)),
             Self::Salvage { id, accept_loss } => {
@@ -265,6 +288,7 @@ impl ToArgs for HostStep {
                 .flag("--initial-cluster", initial_cluster)
                 .switch("--built", options.built)
                 .switch("--beside-etcd", options.beside_etcd)
+                .optional("--origin", options.origin.as_ref())
                 .group(restore),
             Self::Open { id, initial_cluster, ready_timeout } => args
                 .arg("open")
@@ -278,6 +302,7 @@ impl ToArgs for HostStep {
             Self::Undo { id, then } => {
                 args.arg("undo").flag("--id", id).flag("--then", then.as_str())
             }
+            Self::Discard { kept } => args.arg("discard").path("--kept", Some(kept)),
             Self::Echo => args.arg("echo"),
             Self::Rebuild => args.arg("rebuild"),
             Self::LastExit => args.arg("last-exit"),
@@ -434,26 +459,32 @@ pub fn run_step(
             print_reply(context, &local.preview_start(initial_cluster, *join)?)
         }
         HostStep::Etcd { request } => {
-            let request = serde_json::from_str(request)
-                .map_err(|error| Failure::usage(format!("invalid --request: {error}")))?;
+            let request = parse_flag("--request", request)?;
             let client =
                 cluster::connect(context, &local.connect_options(context, connect))?.client;
             print_reply(context, &etcd_calls::call(&context.calls()?, &client, &request)?)
         }
-        HostStep::History { id, restored, request } => {
-            let request: super::history::HistoryRequest = serde_json::from_str(request)
-                .map_err(|error| Failure::usage(format!("invalid --request: {error}")))?;
-            print_reply(context, &request.answer_on_host(&local, id, *restored)?)
+        HostStep::History { id, restored, kept, request } => {
+            let request: super::history::HistoryRequest = parse_flag("--request", request)?;
+            let reply = match kept {
+                Some(path) => Marked::at(&local.paths, path)?.answer(request),
+                None => request.answer_on_host(&local, id, *restored),
+            };
+            print_reply(context, &reply?)
         }
         HostStep::Deliver => Journals::find(context).deliver().ensure_complete(),
-        HostStep::Fence { id, chosen, point, participants, prepared } => {
+        HostStep::Fence { id, chosen, point, participants, prepared, serving } => {
             let why = format!(
                 "A recovery of the cluster is in progress. If it was interrupted, run `rekindle \
                  recover --resume {id}` on the host that started it. To roll it back, add \
                  --rollback."
             );
-            let backup = point.as_deref().or(chosen.as_deref());
-            steps::fence_for(&local, id, &why, backup, participants.as_deref())?;
+            let facts = FenceFacts {
+                chosen: point.as_deref().or(chosen.as_deref()),
+                participants: participants.as_deref(),
+                is_serving: *serving,
+            };
+            steps::fence_for(&local, id, &why, facts)?;
             match chosen.as_ref().filter(|_| *prepared) {
                 Some(from) => print_reply(context, &built::adopt(&local, id, from)?),
                 None => Ok(()),
@@ -463,7 +494,11 @@ pub fn run_step(
             check_source(context, &steps::with_host_defaults(&local, &restore.0))
         }
         HostStep::Measure { id, restore } => steps::check_quota(context, &local, id, &restore.0),
-        HostStep::Send { id, etcd, ready_timeout } => {
+        HostStep::Send { kept: Some(path), .. } => {
+            let copy = Marked::at(&local.paths, path)?;
+            write_data(&local, is_framed, output, |output| steps::send_copy(&copy, output))
+        }
+        HostStep::Send { id, kept: None, etcd, ready_timeout } => {
             write_data(&local, is_framed, output, |output| {
                 steps::send(context, &local, id, etcd.as_deref(), *ready_timeout, output)
             })
@@ -472,13 +507,16 @@ pub fn run_step(
             salvage::send(context, &local, id, *accept_loss, output)
         }),
         HostStep::Receive { id } => steps::receive(&local, id, input),
-        HostStep::Stage { id, from, initial_cluster, options, .. } if options.built => {
-            let from = (!options.beside_etcd).then_some(&**from);
-            print_reply(context, &built::stage(context, &local, id, from, initial_cluster, input)?)
-        }
-        HostStep::Stage { id, from, initial_cluster, restore, .. } => {
-            let summary = steps::stage(context, &local, id, from, initial_cluster, &restore.0)?;
-            print_reply(context, &summary)
+        HostStep::Stage { id, from, initial_cluster, options, restore } => {
+            let origin = options.origin.as_deref().map(|json| parse_flag("--origin", json));
+            let origin = origin.transpose()?;
+            let summary = if options.built {
+                let from = (!options.beside_etcd).then_some(&**from);
+                built::stage(context, &local, id, from, origin, initial_cluster, input)
+            } else {
+                steps::stage(context, &local, id, from, origin, initial_cluster, &restore.0)
+            };
+            print_reply(context, &summary?)
         }
         HostStep::Open { id, initial_cluster, ready_timeout } => {
             steps::activate(&local, id, initial_cluster, *ready_timeout)?;
@@ -487,6 +525,7 @@ pub fn run_step(
         HostStep::Start { ready_timeout } => steps::restart(context, &local, *ready_timeout),
         HostStep::Finish { id } => steps::finish(&local, id),
         HostStep::Undo { id, then } => steps::undo(context, &local, id, *then),
+        HostStep::Discard { kept } => copies::discard(&Marked::at(&local.paths, kept)?),
         HostStep::Echo => {
             echo(input, output).map_err(|error| Failure::new(Code::Failed, error.to_string()))
         }
@@ -499,6 +538,10 @@ pub fn run_step(
             print_reply(context, &readiness)
         }
     }
+}
+
+fn parse_flag<T: DeserializeOwned>(flag: &str, json: &str) -> Result<T, Failure> {
+    serde_json::from_str(json).map_err(|error| Failure::usage(format!("invalid {flag}: {error}")))
 }
 
 /// Lets `write` write a database to `output`, in frames if the coordinator asked for them.

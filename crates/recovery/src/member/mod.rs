@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 mod availability;
 mod backup_label;
 pub(crate) mod built;
+pub(crate) mod copies;
 mod corruption;
 pub mod data_dir;
 mod drain;

@@ -21,6 +21,9 @@ const OLD_WAS_RUNNING: &str = "it ran";
 pub(super) struct Record {
     /// Whether etcd was running when the recovery stopped it. `None` until then.
     pub was_running: Option<bool>,
+    /// Whether the member served requests at that time.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_serving: bool,
     /// Whether the recovery has begun to stage data beside a running etcd.
     pub has_prepared: bool,
     /// The backup that the user chose, so that a resume from another host does not use other data.
@@ -44,6 +47,7 @@ impl Record {
         let [ran, chosen, summary, source] = old_paths(fence).map(|path| read_text(&path));
         Ok(Self {
             was_running: ran?.map(|text| text == OLD_WAS_RUNNING),
+            was_serving: false,
             has_prepared: false,
             chosen: chosen?,
             participants: None,

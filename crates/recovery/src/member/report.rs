@@ -1,6 +1,7 @@
 //! The state that a host reports before and during a cluster recovery.
 
 use super::addresses::OldAddress;
+use super::copies::{self, RestoredCopy};
 use super::data_dir::{self, DataDirState, MemberDataReport};
 use super::fault::DataFault;
 use super::features::Features;
@@ -190,6 +191,12 @@ pub struct HostReport {
     /// Why a new member joins with unchanged settings, if it does. Releases before 0.4 report none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fixed_settings: Option<String>,
+    /// Restored data that may be the last copy of its source. Releases before 0.5 report none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) copies: Vec<RestoredCopy>,
+    /// Whether the member served requests when this recovery stopped it. Releases before 0.5 do not report it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_serving: bool,
 }
 
 impl HostReport {
@@ -330,6 +337,8 @@ pub(crate) fn inspect_host(
         starts,
         is_running: runs,
         was_running: record.was_running,
+        was_serving: record.was_serving,
+        copies: copies::list(&local.paths, id)?,
         is_prepared: record.is_only_prepared(),
         spare_bytes: Some(super::built::spare_bytes(local)),
         availability: None,

@@ -2,6 +2,7 @@
 //! coordinating host runs them on all hosts over the user's ssh.
 
 use super::LocalMember;
+use super::copies::{Marked, Origin, OriginFile};
 use super::data_dir::{self, DataDirState};
 use super::drain::without_drain;
 use super::record::Record;
@@ -122,20 +123,42 @@ impl StagedSummary {
     }
 }
 
-/// Stops etcd and fences its data directory. `why` is written into the fence for administrators.
+/// Stops etcd and fences its data directory, even if the fence `id` was opened before. `why` is written into the
+/// fence for administrators.
 pub fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
-    fence_for(local, id, why, None, None)
+    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
+    let state = fence.state(&RealDisk)?;
+    let is_half_put = !fence.exchanged().exists() && Record::read(&fence)?.source.is_none();
+    if state == Fenced::Opened && is_half_put {
+        // An earlier attempt has ended between the move of the data and the creation of the fence.
+        return local.fence(id, why);
+    }
+    if state != Fenced::Yes {
+        fence.retire(&RealDisk)?;
+        Record::update(&fence, |record| (record.summary, record.source) = (None, None))?;
+    }
+    fence_for(local, id, why, FenceFacts::default())
 }
 
-/// Like [`fence`], and records the `participants` and the backup that the user has `chosen`. With such a backup,
-/// the member's data is no source of the recovery, so etcd need not exit cleanly.
+/// What a coordinator tells a host that it fences.
+#[derive(Clone, Copy, Default)]
+pub(super) struct FenceFacts<'a> {
+    /// The backup that the user chose. The member's data is then no source, so etcd need not exit cleanly.
+    pub chosen: Option<&'a str>,
+    /// See [`Record::participants`].
+    pub participants: Option<&'a str>,
+    /// Whether the member serves requests.
+    pub is_serving: bool,
+}
+
+/// Stops etcd, fences its data directory, and records `facts`. Restored data that is in place keeps running.
 pub(super) fn fence_for(
     local: &LocalMember,
     id: &str,
     why: &str,
-    chosen: Option<&str>,
-    participants: Option<&str>,
+    facts: FenceFacts<'_>,
 ) -> Result<(), Failure> {
+    let FenceFacts { chosen, participants, is_serving } = facts;
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     if fence.state(&RealDisk)? == Fenced::Opened {
         return Ok(());
@@ -150,6 +173,7 @@ pub(super) fn fence_for(
     create_parent(local, &fence)?;
     Record::update(&fence, |record| {
         record.was_running = Some(was_running);
+        record.was_serving |= is_serving;
         record.chosen = chosen.map(str::to_owned).or(record.chosen.take());
         record.participants = participants.map(str::to_owned);
     })?;
@@ -258,12 +282,21 @@ pub(super) fn send(
     id: &str,
     etcd: Option<&Path>,
     ready_timeout: Duration,
-    mut output: impl Write,
+    output: impl Write,
 ) -> Result<(), Failure> {
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     let (data, wal) = data_paths(local, &fence)?;
     let database = replay(context, &data, wal.as_deref(), etcd, ready_timeout)?;
-    let path = &database.path;
+    send_database(&database.path, output)
+}
+
+/// Like [`send`], for a copy that a recovery has kept.
+pub(super) fn send_copy(copy: &Marked, output: impl Write) -> Result<(), Failure> {
+    copy.verify()?;
+    send_database(&copy.database(), output)
+}
+
+fn send_database(path: &Path, mut output: impl Write) -> Result<(), Failure> {
     let mut file =
         std::fs::File::open(path).map_err(|error| Failure::io("opening", path, &error))?;
     let (mut digest, mut bytes) = (SnapshotDigest::new(), vec![0; TRANSFER_BYTES]);
@@ -306,11 +339,12 @@ pub(crate) fn staged_from(
 /// Restores the member next to its fenced data directory. Without a source in `options`, the
 /// received database is restored. `from` labels the source, so that a resumed recovery can compare
 /// it.
-pub fn stage(
+pub(crate) fn stage(
     context: &Context,
     local: &LocalMember,
     id: &str,
     from: &str,
+    origin: Option<Origin>,
     initial_cluster: &str,
     options: &RestoreOptions,
 ) -> Result<StagedSummary, Failure> {
@@ -337,12 +371,12 @@ pub fn stage(
         options.revisions.set_bump(amount);
     }
     restore(context, &options)?;
-    let staged = record_staged(local, &fence, Some(from))?;
+    let staged = record_staged(local, &fence, Some(from), origin)?;
     let _ = std::fs::remove_file(received);
     Ok(staged)
 }
 
-/// Removes the data that an earlier attempt has staged. Returns its summary instead if it is in place.
+/// Makes room for new staged data. Returns the summary of the earlier data instead if that is in place.
 pub(super) fn discard_staged(fence: &Fence<'_>) -> Result<Option<StagedSummary>, Failure> {
     if fence.state(&RealDisk)? == Fenced::Opened {
         let lost = || {
@@ -362,9 +396,14 @@ pub(super) fn record_staged(
     local: &LocalMember,
     fence: &Fence<'_>,
     source: Option<&str>,
+    origin: Option<Origin>,
 ) -> Result<StagedSummary, Failure> {
-    local.chown_staged(fence)?;
     let staged = summarize_staged(fence)?;
+    if let Some(origin) = origin {
+        let StagedSummary { revision, hash, .. } = staged;
+        OriginFile { id: fence.id().to_owned(), origin, revision, hash }.write(fence)?;
+    }
+    local.chown_staged(fence)?;
     Record::update(fence, |record| {
         (record.summary, record.source) = (Some(staged.clone()), source.map(str::to_owned));
     })?;
@@ -495,7 +534,7 @@ pub fn undo(
     then: StateAfterUndo,
 ) -> Result<(), Failure> {
     let fence = Fence::locate(&RealDisk, &local.paths, id)?;
-    let ran = Record::read(&fence)?.was_running;
+    let Record { was_running: ran, was_serving, .. } = Record::read(&fence)?;
     let is_foreign = fence_at(&RealDisk, &local.paths)?.is_some_and(|other| other != id);
     if ran.is_none() && then == StateAfterUndo::AsBefore && is_foreign {
         // Another operation fenced this host first.
@@ -507,7 +546,9 @@ pub fn undo(
         Fenced::No | Fenced::Yes => fence.undo(&RealDisk)?,
     }
     let _ = std::fs::remove_file(received_db_path(&fence));
-    Record::update(&fence, |record| *record = Record { was_running: ran, ..Record::default() })?;
+    Record::update(&fence, |record| {
+        *record = Record { was_running: ran, was_serving, ..Record::default() };
+    })?;
     let runs = match (then, ran) {
         (StateAfterUndo::Started, _) | (StateAfterUndo::AsBefore, Some(true)) => true,
         (StateAfterUndo::Stopped, _) => {
@@ -553,5 +594,5 @@ pub fn undo(
         ));
     }
     // The record is removed last, because it shows that there is something to roll back.
-    Record::update(&fence, |record| record.was_running = None)
+    Record::update(&fence, |record| *record = Record::default())
 }

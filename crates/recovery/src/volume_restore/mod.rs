@@ -75,9 +75,11 @@ fn run_task(context: &Context, request: &Request) -> Result<Outcome, Failure> {
             let volume = volume(index)?;
             let data = volume.evidence();
             volume.reinstate(context)?;
-            if let (Ok(data), Ok(context)) = (data, configured()) {
-                history::record_rollback(&context, request, data);
+            let configured = configured().ok();
+            if let (Ok(data), Some(context)) = (data, &configured) {
+                history::record_rollback(context, request, data);
             }
+            volume.discard_redundant_copies(context, configured.as_ref())?;
         }
     }
     Ok(Outcome::Done)

@@ -6,6 +6,7 @@ use super::member_id::MemberIdFile;
 use super::plan::changed_backup_error;
 use super::restore_options;
 use crate::member::REPLACE_FENCE_PREFIX;
+use crate::member::copies::{self, CopyState, Origin, OriginFile};
 use crate::member::evidence::of_data_dir;
 use rekindle_datadir::{Error, Fence, Fenced, Place, RealDisk, assemble_learner, fence_at};
 use rekindle_etcd::raft::Metadata;
@@ -13,6 +14,7 @@ use rekindle_etcd::{HashRequest, MemberId, Revision, TombstonesAtCompaction, Ver
 use rekindle_ops::restore::data_dir::{resolve_directories, restore};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::source::{Source, SourceKind};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::{Request, Restored};
@@ -67,6 +69,7 @@ impl<'a> Volume<'a> {
             fence.set_aside().display()
         ));
         fence.clear_staged(&RealDisk)?;
+        self.discard_redundant_copies(context, Some(context))?;
         remove_partial_files(&fence)?;
         let mut options = restore_options(self.request, &backup.source, Some(backup.bump_revision));
         options.target.name = Some(self.name.to_owned());
@@ -75,12 +78,43 @@ impl<'a> Volume<'a> {
         options.root_password_hash = root_password_hash;
         restore(context, &options)?;
         let (restored, member_id) = self.summarize(&fence)?;
+        let hash = restored.hash;
         if restored.revision != backup.revision.saturating_add_unsigned(backup.bump_revision) {
             fence.clear_staged(&RealDisk)?;
             return Err(changed_backup_error(backup));
         }
+        let origin = Origin::of_backup(&backup.source, backup.revision);
+        OriginFile { id: id.clone(), origin, revision: restored.revision, hash }.write(&fence)?;
         self.finish_staged(&fence, member_id)?;
         Ok(restored)
+    }
+
+    /// Deletes the data that this restore had staged, if the backup can still be read in the `configured` context.
+    pub(super) fn discard_redundant_copies(
+        &self,
+        context: &Context,
+        configured: Option<&Context>,
+    ) -> Result<(), Failure> {
+        let (store, keys) = (StorageOptions::default(), ReadKeyOptions::default());
+        let spool = std::env::temp_dir();
+        let mut kept = copies::find(&self.place);
+        kept.retain(|copy| copy.state == CopyState::Kept && copy.file.id == self.request.id);
+        for copy in kept {
+            let origin = &copy.file.origin;
+            if configured
+                .is_some_and(|it| origin.is_readable_backup(it, &store, &keys, Some(&spool)))
+            {
+                copies::discard(&copy)?;
+            } else {
+                context.warn(format!(
+                    "{}: kept the restored data as {}, because {} can no longer be read",
+                    self.name,
+                    copy.path.display(),
+                    origin.label
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Gives the staged directories their owner, and the files that a start script reads.
@@ -166,7 +200,7 @@ impl<'a> Volume<'a> {
             }
         }
         context.info(format!(
-            "{}: rolled back: the volume is as it was before the restore",
+            "{}: rolled back: etcd's data is as it was before the restore",
             self.name
         ));
         Ok(())

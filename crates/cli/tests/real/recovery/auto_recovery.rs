@@ -3,6 +3,7 @@
 use crate::harness::{DEADLINE, done, failed, rekindle, told};
 use crate::recovery::journal::strand_writes;
 use crate::recovery::membership::raise_corrupt_alarm;
+use crate::recovery::outage::files_with;
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::Host;
@@ -449,8 +450,12 @@ fn return_to_old_data(scene: &Scene) -> (Guards<'_>, Command) {
 
     (0..3).for_each(|number| guards.end(number));
     scene.hosts.iter().for_each(|host| set_back(scene, host));
+    scene.hosts.iter().for_each(Host::begin);
     (0..3).for_each(|number| guards.begin(number));
     (0..3).for_each(|number| _ = guards.wait(number, "rekindle recover"));
+    // The old data of the automatic recovery is still there, and so is the data that has returned.
+    assert!(!scene.hosts.iter().any(Host::runs), "{}", guards.all());
+    assert_eq!(files_with(scene, ".fenced-").len(), 6, "{}", guards.all());
     // `replace` would fail, because no cluster is available.
     assert!(!guards.all().contains("rekindle replace"), "{}", guards.all());
     let mut recover = guards.command(0, &["recover", "--yes", &point, "--unless-newer"]);

@@ -1,6 +1,6 @@
 //! Tests of the kubelets' restart after a rollback, which lowers the revision that they watch from.
 
-use crate::harness::{done, failed};
+use crate::harness::{done, exits, failed};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use std::fs;
@@ -51,6 +51,11 @@ fn only_a_rollback_of_kubernetes_data_restarts_the_kubelets() {
     let text = done(rollback("r2"));
     assert_eq!(restarts(&scene), ["m0 kubelet.service", "m1 kubelet.service"]);
     assert!(text.split_once("Rolled back r2").unwrap().1.contains("kube-proxy"), "{text}");
+    assert_eq!(revision(&scene), before);
+
+    done(scene.go_back("r3"));
+    scene.instead("m1", "restart-kubelet", "exit 1");
+    exits(1, rollback("r3"));
     assert_eq!(revision(&scene), before);
 }
 

@@ -20,6 +20,7 @@ mod histories;
 mod host_records;
 mod interrupts;
 mod journal;
+mod kept_copies;
 mod kubelets;
 mod learners;
 mod leftovers;

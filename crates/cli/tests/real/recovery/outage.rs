@@ -28,6 +28,8 @@ fn steps(scene: &Scene) -> Vec<String> {
     let log = fs::read_to_string(scene.path("steps")).unwrap();
     let mut steps: Vec<_> = log.lines().map(|line| line[3..].to_owned()).collect();
     let reads = ["look", "compare", "history", "etcd", "echo", "readyz", "last-exit"];
+    // Whether a host has a complete copy to discard depends on timing.
+    steps.retain(|step| step != "discard");
     steps.retain(|step| !reads.contains(&step.as_str()));
     steps.dedup();
     steps
@@ -47,7 +49,7 @@ fn committed(scene: &Scene, words: &str) -> String {
 }
 
 /// The names beside the data directories that contain `part`.
-fn files_with(scene: &Scene, part: &str) -> Vec<String> {
+pub(super) fn files_with(scene: &Scene, part: &str) -> Vec<String> {
     let entries =
         scene.hosts.iter().flat_map(|it| it.data_dir.parent().unwrap().read_dir().unwrap());
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());

@@ -141,6 +141,23 @@ fn a_restore_takes_over_the_fence_of_an_unfinished_replacement() {
 }
 
 #[test]
+fn a_rollback_keeps_the_staged_data_only_if_the_backup_is_gone() {
+    let mut jobs = Jobs::new();
+    let Outcome::Planned { backup, .. } = jobs.run(Task::Plan, 0) else { panic!("no plan") };
+    jobs.request.backup = Some(backup);
+    jobs.kill();
+    let kept =
+        |member| jobs.cluster.member(member).data_dir().with_added_extension("kept-restore-1");
+    (0..2).for_each(|member| _ = jobs.run(Task::Stage(member), member));
+    assert_eq!(jobs.run(Task::Reinstate(0), 0), Outcome::Done);
+    assert!(!kept(0).exists());
+
+    fs::rename(&jobs.request.location, jobs.cluster.sites().dir().join("gone")).unwrap();
+    assert_eq!(jobs.run(Task::Reinstate(1), 1), Outcome::Done);
+    assert!(done(rekindle(["get"]).arg(kept(1)).arg("key")).contains("restored"));
+}
+
+#[test]
 fn restores_three_volumes_and_rolls_them_back() {
     let mut jobs = Jobs::new();
     let planned = jobs.run(Task::Plan, 0);

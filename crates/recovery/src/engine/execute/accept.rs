@@ -14,7 +14,7 @@ use crate::member::StagedSummary;
 use crate::remedy::Action;
 use crate::share::{IS, share_with_verb};
 use rekindle_ops::restore::data_dir::{RESTART_ADVICE, RESTART_NODES_ADVICE};
-use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::runtime::text;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
@@ -325,16 +325,26 @@ impl Executor<'_> {
 
     fn accept_rollback(&mut self, plan: &Plan, expected: &Expected) -> Result<Outcome, Failure> {
         let state = self.wait_for_previous(expected)?;
-        if let Some(named) =
-            self.survey.unreached(&self.goal).iter().find(|host| host.member.is_none())
-        {
-            return Err(named
-                .failure
-                .clone()
-                .with_progress(&format!("the other hosts were rolled back. {state}")));
+        let missed = self.survey.missed_by_rollback(&self.goal);
+        let progress = format!("the other hosts were rolled back. {state}");
+        if let Some(named) = missed.iter().find(|host| host.member.is_none()) {
+            return Err(named.failure.clone().with_progress(&progress));
         }
-        let result = Description::from(format!("Rolled back {}. ", self.goal.id)) + state + "\n";
-        self.show(&result)?;
+        let scope = if missed.is_empty() { "" } else { " only on the hosts that answered" };
+        if !missed.is_empty() {
+            let causes: Vec<_> = missed.iter().map(|host| host.describe()).collect();
+            let message = format!(
+                "the rollback is incomplete: a host may still have the restored data\n{}",
+                causes.join("\n")
+            );
+            let failure =
+                Failure::new(Code::Transient, message).of_kind(FailureKind::HostUnreachable);
+            let remedy = "run the same command again when the host is back. If the host is \
+                          permanently switched off, nothing is left to roll back";
+            self.shortfall = Some(failure.remedy(remedy));
+        }
+        let result = format!("Rolled back {}{scope}. ", self.goal.id);
+        self.show(&(Description::from(result) + state + "\n"))?;
         self.restart_advice(plan)
             .iter()
             .try_for_each(|advice| self.print(&format!("{advice}\n")))?;
@@ -342,14 +352,12 @@ impl Executor<'_> {
     }
 
     fn accept_put_back(&mut self) -> Result<Outcome, Failure> {
-        self.survey.observe(self.world, Relay::Known)?;
-        let state = if self.survey.member_of(0).is_some_and(MemberView::is_serving) {
-            "and is"
-        } else {
-            "but is not yet"
-        };
+        let expected = Expected { serving: vec![0], revision: 1, ..Expected::default() };
+        self.wait_for(&expected).map_err(|failure| {
+            failure.with_progress("the member has its old data again, but does not serve requests")
+        })?;
         self.print(&format!(
-            "Rolled back the replacement: {} is running with its old data, {state} serving requests.\n",
+            "Rolled back the replacement: {} is running with its old data, and is serving requests.\n",
             self.survey.hosts[0].name
         ))?;
         Ok(Outcome::of(&self.survey, Vec::new()))

@@ -63,7 +63,10 @@ impl Executor<'_> {
         if is_own && matches!(plan.kind, Kind::Start | Kind::Restore(_) | Kind::Resume) {
             self.world.note(Note::Recovered);
         }
-        let is_complete = before.unreached(&self.goal).iter().all(|host| host.member.is_some());
+        let is_complete = match plan.kind {
+            Kind::Rollback => before.missed_by_rollback(&self.goal).is_empty(),
+            _ => before.unreached(&self.goal).iter().all(|host| host.member.is_some()),
+        };
         if is_complete && matches!(plan.kind, Kind::Start | Kind::Repair | Kind::Rollback) {
             self.world.note(Note::Ended);
         }
@@ -78,7 +81,7 @@ impl Executor<'_> {
                 (Some(before.hosts[*at].evidence().unwrap_or_default()), None)
             }
             Some(Source::Backup(backup)) => {
-                (backup.directory.as_ref().map(|it| it.evidence.clone()), Some(&**backup))
+                (backup.origin().evidence.filter(|_| !backup.is_archive()), Some(&**backup))
             }
             None => {
                 (before.reports().find(is_named).map(|it| it.evidence().unwrap_or_default()), None)

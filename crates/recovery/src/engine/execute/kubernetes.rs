@@ -1,22 +1,31 @@
 //! What a recovery does for Kubernetes once etcd runs: it checks the API servers, and restarts kubelets.
 
-use super::{Executor, Permit};
+use super::Executor;
 use crate::engine::plan::{ApiServers, Kind, Plan, Step};
 use crate::engine::world::{HostChange, for_each};
 use crate::host::Readiness;
 use crate::member::framing::parse_reply;
 use crate::member::{HostStep, StagedSummary};
-use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use serde::de::DeserializeOwned;
 
 impl Executor<'_> {
-    /// Waits for the API servers on `hosts`. `None` unless the plan has started a Kubernetes cluster's etcd.
-    pub(super) fn check_api_servers(&self, plan: &Plan, hosts: &[usize]) -> Option<ApiServers> {
+    /// Waits for the API servers that the plan has affected. `serving` are the hosts whose members are available.
+    /// `None` unless the plan has started a Kubernetes cluster's etcd.
+    pub(super) fn check_api_servers(
+        &mut self,
+        plan: &Plan,
+        serving: &[usize],
+    ) -> Option<ApiServers> {
+        let hosts = match plan.kind {
+            Kind::Repair => &plan.replaced(),
+            _ => serving,
+        };
         let is_kubernetes = self.staged.as_ref().is_some_and(StagedSummary::is_kubernetes)
             || self.survey.reports().any(|host| host.restarts_control_plane);
-        if !is_kubernetes || !matches!(plan.kind, Kind::Start | Kind::Restore(_) | Kind::Resume) {
+        if !is_kubernetes || hosts.is_empty() {
             return None;
         }
         self.ui.info("checking the API servers");
@@ -30,10 +39,21 @@ impl Executor<'_> {
         let found = replies.map(|(at, reply)| {
             (self.survey.hosts[*at].name.clone(), reply.unwrap_or_else(unknown))
         });
-        Some(ApiServers::of(found.filter(|(_, readiness)| readiness.has_api_server)))
+        let servers = ApiServers::of(found.filter(|(_, readiness)| readiness.has_api_server));
+        let is_any_silent = hosts.iter().any(|at| self.unreachable.lock().contains(at));
+        if servers.is_any_unready() || is_any_silent {
+            let state = if is_any_silent { "is not known to be" } else { "is not" };
+            let message = format!("Kubernetes {state} ready, although etcd is available");
+            let failure =
+                Failure::new(Code::Failed, message).of_kind(FailureKind::KubernetesNotReady);
+            let remedy =
+                "read the log of kube-apiserver. etcd needs no rollback and no further repair";
+            self.shortfall.get_or_insert(failure.remedy(remedy));
+        }
+        Some(servers)
     }
 
-    /// Restarts the kubelets of `hosts`. A failure is only a warning, because the advice names what is left.
+    /// Restarts the kubelets of `hosts`. A failure does not stop the rollback, whose advice names what is left.
     pub(super) fn restart_kubelets(&mut self, hosts: &[usize]) {
         for (at, reply) in
             hosts.iter().zip(self.ask_each::<[bool; 1]>(hosts, &HostStep::RestartKubelet))
@@ -46,7 +66,12 @@ impl Executor<'_> {
                 }
                 Ok([false]) => {}
                 Err(failure) => {
-                    self.ui.warn(format!("a kubelet was not restarted: {}", failure.message));
+                    let message = format!("a kubelet was not restarted: {}", failure.message);
+                    self.ui.warn(&message);
+                    let remedy =
+                        "run `systemctl restart kubelet` on that host. etcd was rolled back";
+                    self.shortfall
+                        .get_or_insert(Failure::new(Code::Failed, message).remedy(remedy));
                 }
             }
         }
@@ -98,7 +123,7 @@ impl Executor<'_> {
                 return Err(failure("the rekindle version on that host is too old".to_owned()));
             }
             let change = HostChange::Step(step.clone(), None);
-            parse_reply(&self.world.change_host(&Permit(()), &host.host, change)?)
+            parse_reply(&self.change_host(*at, change)?)
                 .map_err(|error| failure(format!("invalid reply from `rekindle on-host`: {error}")))
         })
     }

@@ -4,6 +4,7 @@
 //! stops unless the approved plan covers what the planner then says.
 
 mod accept;
+mod copies;
 mod exits;
 mod history;
 mod kubernetes;
@@ -18,15 +19,19 @@ use super::plan::{Description, Expected, Kind, Objection, Outcome, Plan, Reason,
 use super::survey::{Survey, SurveyedHost};
 use super::world::{HostChange, Note, OnInterrupt, World, all_or_first_failure, for_each};
 use super::{Backup, RecoveryReport, decide};
+use crate::etcd_calls::MemberView;
+use crate::member::copies::Origin;
 use crate::member::data_dir::DataDirState;
 use crate::member::{HostStep, StagedSummary, StateAfterUndo};
 use crate::remedy::{Action, Host, Remedy};
+use parking_lot::Mutex;
 use rekindle_ops::runtime::context::Context;
-use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls_in_lines;
 use rekindle_protocol::exit::Code;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -62,6 +67,8 @@ struct Executor<'a> {
     last_step: Option<String>,
     /// The file that is sent to the hosts, and its label.
     transfer: Option<Backup>,
+    /// The source that this run has begun to stage.
+    origin: Option<Origin>,
     staged: Option<StagedSummary>,
     /// What the staged data was built for, if that was done before the fence.
     prepared: Option<restore::Prepared>,
@@ -75,6 +82,12 @@ struct Executor<'a> {
     started_at: Duration,
     /// The first reason of the planner's last refusal.
     refused_for: Option<Reason>,
+    /// Whether this run has told a host to give up its restored data.
+    has_released: bool,
+    /// The indexes of the hosts that did not answer their last step.
+    unreachable: Mutex<BTreeSet<usize>>,
+    /// The first part of the requested state that was not observed, although etcd needs no further step.
+    shortfall: Option<Failure>,
 }
 
 pub(super) fn run(
@@ -104,8 +117,14 @@ pub(super) fn run(
         had_data,
         started_at: world.elapsed(),
         refused_for: None,
+        origin: None,
+        has_released: false,
+        unreachable: Mutex::default(),
+        shortfall: None,
     };
-    executor.run().map_err(|failure| executor.with_way_out(failure))
+    let result = executor.run().map_err(|failure| executor.with_way_out(failure));
+    executor.discard_released_copies();
+    result.map(|report| RecoveryReport { shortfall: executor.shortfall, ..report })
 }
 
 impl Executor<'_> {
@@ -117,6 +136,7 @@ impl Executor<'_> {
             dry_run: self.goal.options.dry_run,
             plan: Some(plan.report(&self.survey, &self.goal)),
             outcome: None,
+            shortfall: None,
         };
         if !report.dry_run {
             report.outcome = Some(self.execute(&plan).map_err(|failure| {
@@ -224,7 +244,9 @@ impl Executor<'_> {
         let mut expected = plan.expected.clone();
         let before = self.survey.clone();
         match &plan.kind {
-            Kind::Restore(Source::Backup(backup)) if !backup.is_salvaged => {
+            Kind::Restore(Source::Backup(backup))
+                if !backup.is_salvaged && backup.kept.is_none() =>
+            {
                 self.note_begun(Some(backup));
             }
             Kind::Restore(_) => self.note_begun(None),
@@ -317,18 +339,21 @@ impl Executor<'_> {
         self.world.on_interrupt(OnInterrupt::RollBack);
         let can_note = self.survey.is_backup_chosen(&self.goal)
             && self.survey.reports().all(|it| it.features.relays);
-        let backup = self.survey.backup().filter(|_| can_note);
+        let backup = self.survey.backup().filter(|backup| can_note && backup.kept.is_none());
         let chosen = backup.map(|backup| backup.name.to_string());
         let (point, participants) =
             (backup.and_then(Backup::exact_point), self.survey.initial_cluster());
-        let step = |host: &SurveyedHost| HostStep::Fence {
+        let step = |(at, host): (usize, &SurveyedHost)| HostStep::Fence {
             id: self.goal.id.clone(),
             chosen: chosen.clone(),
             point: point.clone().filter(|_| host.features.compares),
             participants: host.features.compares.then(|| participants.clone()),
             prepared: self.prepared.is_some(),
+            serving: host.features.keeps_copies
+                && !self.survey.cluster.is_split
+                && self.survey.member_of(at).is_some_and(MemberView::is_serving),
         };
-        let steps: Vec<_> = self.survey.hosts.iter().map(step).collect();
+        let steps: Vec<_> = self.survey.hosts.iter().enumerate().map(step).collect();
         let mut replies = Vec::new();
         for hosts in self.leader_last(self.survey.select(|_| true), |at| *at) {
             self.world.pause(Duration::ZERO)?;
@@ -351,10 +376,11 @@ impl Executor<'_> {
     fn release(&mut self, hosts: &[(usize, StateAfterUndo)]) -> Result<(), Failure> {
         // Stopping halfway would leave members or their clients down.
         self.world.on_interrupt(OnInterrupt::Finish);
+        self.has_released = true;
         let release = |(at, then): &(usize, StateAfterUndo)| {
             let host = &self.survey.hosts[*at].host;
             let step = HostStep::Undo { id: self.goal.id.clone(), then: *then };
-            self.world.change_host(&Permit(()), host, HostChange::Step(step, None))?;
+            self.change_host(*at, HostChange::Step(step, None))?;
             let done = match then {
                 // The start is asynchronous, and may still fail.
                 StateAfterUndo::Started => "starting etcd",
@@ -379,6 +405,17 @@ impl Executor<'_> {
         Ok(())
     }
 
+    /// Changes the host at index `at`, and notes whether it has answered.
+    fn change_host(&self, at: usize, change: HostChange<'_>) -> Result<Vec<u8>, Failure> {
+        let reply = self.world.change_host(&Permit(()), &self.survey.hosts[at].host, change);
+        if reply.as_ref().is_err_and(|failure| failure.kind == FailureKind::HostUnreachable) {
+            self.unreachable.lock().insert(at);
+        } else {
+            self.unreachable.lock().remove(&at);
+        }
+        reply
+    }
+
     /// Runs a step on these hosts at the same time. Waits for all, then returns the first failure.
     fn run_on(
         &self,
@@ -389,7 +426,7 @@ impl Executor<'_> {
         let replies = for_each(self.world, hosts, |at| {
             let host = &self.survey.hosts[*at].host;
             let change = HostChange::Step(step(*at), report.and_then(|(_, input)| input));
-            let reply = self.world.change_host(&Permit(()), host, change)?;
+            let reply = self.change_host(*at, change)?;
             report.inspect(|(done, _)| self.ui.info(format!("{}: {done}", host.name())));
             Ok(reply)
         });
@@ -400,11 +437,10 @@ impl Executor<'_> {
     fn run_on_all(
         &mut self,
         done: &str,
-        step: &HostStep,
+        step: impl Fn(usize) -> HostStep + Sync,
         input: Option<&Path>,
     ) -> Result<Vec<Vec<u8>>, Failure> {
-        let replies =
-            self.run_on(&self.survey.select(|_| true), Some((done, input)), |_| step.clone())?;
+        let replies = self.run_on(&self.survey.select(|_| true), Some((done, input)), step)?;
         self.last_step =
             Some(format!("last step that all hosts completed before the error: {done}"));
         Ok(replies)

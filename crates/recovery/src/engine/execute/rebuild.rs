@@ -14,7 +14,6 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
-use rekindle_protocol::exit::Code;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
@@ -115,22 +114,19 @@ impl Rebuild<'_> {
 
     fn restore(&mut self) -> Result<(), Failure> {
         let goal = self.plan.recovery();
-        let RecoveryReport { plan, outcome, .. } =
-            engine::run(&RealWorld::of_new_hosts(self.ui, &goal)?, self.ui, goal)?;
-        self.cluster =
-            outcome.as_ref().zip(plan).and_then(|(outcome, plan)| outcome.cluster(&plan));
+        let report = engine::run(&RealWorld::of_new_hosts(self.ui, &goal)?, self.ui, goal)?;
+        let planned = report.outcome.as_ref().zip(report.plan.as_ref());
+        self.cluster = planned.and_then(|(outcome, plan)| outcome.cluster(plan));
+        self.accept_members(report)
+    }
+
+    /// Records that the members need no second restore or replacement. The later steps need the API servers.
+    fn accept_members(&mut self, report: RecoveryReport) -> Result<(), Failure> {
         self.advance(Stage::Restored, |_| Some(Request::Reach(Stage::Restored)))?;
-        let unready = outcome
-            .as_ref()
-            .and_then(|it| it.api_servers.as_ref())
-            .filter(|it| it.is_any_unready());
-        if let Some(text) = unready.map(ApiServers::text) {
-            return Err(Failure::new(
-                Code::Failed,
-                format!("etcd is available, but Kubernetes is not: {}", text.trim_end()),
-            ));
-        }
-        self.observed.etcd = outcome;
+        let servers = report.outcome.as_ref().and_then(|outcome| outcome.api_servers.as_ref());
+        let details = servers.map(ApiServers::text).unwrap_or_default();
+        report.status().map_err(|failure| failure.append(details.trim_end()))?;
+        self.observed.etcd = report.outcome;
         Ok(())
     }
 
@@ -140,14 +136,14 @@ impl Rebuild<'_> {
         let cluster = observe(self.world)?;
         plan.lost().map(|lost| lost.ensure_is_silent(&cluster)).transpose()?;
         self.cluster = cluster.id;
-        self.observed.etcd = RealWorld::recover(self.ui, plan.recovery())?.outcome;
+        let report = RealWorld::recover(self.ui, plan.recovery())?;
         // An earlier run may have ended between the promotion and the start of the API server.
         for new in plan.survey.hosts.iter().filter(|new| plan.survey.old_host(new).is_static_pod())
         {
             let finish = HostStep::Finish { id: plan.choices.id.clone() };
             self.world.change_host(&Permit(()), &new.host, HostChange::Step(finish, None))?;
         }
-        self.advance(Stage::Restored, |_| Some(Request::Reach(Stage::Restored)))
+        self.accept_members(report)
     }
 
     /// The cluster is available by now, so a problem here becomes part of the result.

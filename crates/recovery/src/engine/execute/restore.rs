@@ -3,13 +3,16 @@
 use super::{Executor, Permit, Phase};
 use crate::engine::Backup;
 use crate::engine::plan::{Expected, Plan, Source, member_source_label};
-use crate::engine::world::{Fetch, Note, OnInterrupt};
+use crate::engine::world::{DataCopy, Fetch, Note, OnInterrupt};
 use crate::etcd_calls::ClusterView;
 use crate::member::built::Stopped;
+use crate::member::copies::Origin;
 use crate::member::framing::parse_reply;
+use crate::member::history::HistoryRequest;
 use crate::member::{
     HostStep, MemberIdentity, StageOptions, StagedSummary, StateAfterUndo, StepRestore,
 };
+use rekindle_archive::ancestry::RecordSample;
 use rekindle_etcd::Revision;
 use rekindle_etcd::restore::bump_above;
 use rekindle_ops::restore::data_dir::RestoreOptions;
@@ -62,6 +65,7 @@ impl Executor<'_> {
     /// Ends a recovery that has stopped no etcd.
     pub(super) fn discard_prepared(&mut self, failure: Failure) -> Failure {
         self.phase = Phase::Unchanged;
+        self.has_released = true;
         let undo = HostStep::Undo { id: self.goal.id.clone(), then: StateAfterUndo::AsBefore };
         let failure =
             failure.with_progress("etcd was not stopped, and the cluster has kept its data");
@@ -143,6 +147,14 @@ impl Executor<'_> {
                 restore.revisions.set_bump(automatic_bump(source.revision, highest));
             }
         }
+        let origin = self.origin_of(plan, transfer.as_ref().unwrap_or(&source))?;
+        let origin = serde_json::to_string(self.origin.insert(origin)).ok();
+        let origins: Vec<_> = self
+            .survey
+            .reports()
+            .map(|it| origin.clone().filter(|_| it.features.keeps_copies))
+            .collect();
+        self.discard_staged_copies();
         let id = self.goal.id.clone();
         let replies = if is_built {
             restore.source = file.or(restore.source);
@@ -150,40 +162,83 @@ impl Executor<'_> {
             restore.target.initial_cluster = Some(self.survey.initial_cluster());
             restore.target.initial_cluster_token = Some(id);
             restore.target.member_token = self.survey.member_token().map(str::to_owned);
-            let options = StageOptions { built: true, beside_etcd: self.phase == Phase::Prepared };
-            let step = self.stage_step(&source.name, options, RestoreOptions::default());
-            let hosts: Vec<_> = self.survey.hosts.iter().map(|it| &it.host).collect();
-            let replies = self.world.build_on(&Permit(()), &hosts, &step, &restore)?;
-            hosts.iter().for_each(|host| self.ui.info(format!("{}: {DONE}", host.name())));
+            let beside_etcd = self.phase == Phase::Prepared;
+            let step = |origin| {
+                let options = StageOptions { built: true, beside_etcd, origin };
+                self.stage_step(&source.name, options, RestoreOptions::default())
+            };
+            let hosts = self.survey.hosts.iter().map(|it| &it.host);
+            let steps: Vec<_> = hosts.zip(origins.into_iter().map(step)).collect();
+            let replies = self.world.build_on(&Permit(()), &steps, &restore)?;
+            steps.iter().for_each(|(host, _)| self.ui.info(format!("{}: {DONE}", host.name())));
             self.last_step =
                 Some(format!("last step that all hosts completed before the error: {DONE}"));
             replies
         } else {
             if let Some(file) = file.as_deref() {
                 let receive = HostStep::Receive { id };
-                self.run_on_all("received the database to restore", &receive, Some(file))?;
+                self.run_on_all(
+                    "received the database to restore",
+                    |_| receive.clone(),
+                    Some(file),
+                )?;
             }
             drop(transfer);
-            let step = self.stage_step(&source.name, StageOptions::default(), restore);
-            self.run_on_all(DONE, &step, None)?
+            let step = |origin| {
+                let options = StageOptions { origin, ..StageOptions::default() };
+                self.stage_step(&source.name, options, restore.clone())
+            };
+            let steps: Vec<_> = origins.into_iter().map(step).collect();
+            self.run_on_all(DONE, |at| steps[at].clone(), None)?
         };
         self.staged = Some(only_summary(&replies)?);
         self.world.pause(Duration::ZERO)
+    }
+
+    /// What the hosts store about the plan's source, whose data is in `fetched`.
+    fn origin_of(&self, plan: &Plan, fetched: &Backup) -> Result<Origin, Failure> {
+        let mut origin = match plan.source() {
+            Some(Source::Host(at)) => {
+                let host = &self.survey.hosts[*at];
+                Origin {
+                    label: member_source_label(&host.name),
+                    revision: host.facts().map_or(1, |data| data.revision),
+                    member: Some(host.name.clone()),
+                    location: None,
+                    evidence: host.evidence(),
+                }
+            }
+            Some(Source::Backup(backup)) => backup.origin(),
+            None => Origin::default(),
+        };
+        if plan.unapplied_wal(&self.survey, &self.goal).is_some_and(|wal| wal.etcd.is_some()) {
+            // The survey could not tell how far etcd would get in the WAL.
+            let replayed = DataCopy::Backup(fetched);
+            origin.revision = self.world.read_history(replayed, HistoryRequest::Revision)?.revision;
+        }
+        // The origin becomes a command's argument, which other users can read.
+        origin.evidence.iter_mut().for_each(|evidence| evidence.sample = RecordSample::default());
+        Ok(origin)
     }
 
     /// The source as a backup. That of a data directory is replayed into [`Self::transfer`].
     fn fetch_source(&mut self, plan: &Plan) -> Result<Backup, Failure> {
         let unapplied = plan.unapplied_wal(&self.survey, &self.goal);
         let etcd = unapplied.as_ref().and_then(|wal| wal.etcd.clone());
+        let (id, ready_timeout) = (self.goal.id.clone(), self.goal.options.ready_timeout);
         match plan.source() {
             Some(Source::Host(at)) => {
                 let host = &self.survey.hosts[*at];
-                let ready_timeout = self.goal.options.ready_timeout;
-                let send = HostStep::Send { id: self.goal.id.clone(), etcd, ready_timeout };
+                let send = HostStep::Send { id, kept: None, etcd, ready_timeout };
                 self.world.fetch(member_source_label(&host.name), Fetch::Step(&host.host, send))
             }
             Some(Source::Backup(backup)) => {
-                if unapplied.is_some() {
+                if let Some((host, copy)) = &backup.kept {
+                    let kept = Some(copy.path.clone());
+                    let send = HostStep::Send { id, kept, etcd: None, ready_timeout };
+                    let fetched = Fetch::Step(host, send);
+                    self.transfer = Some(self.world.fetch(backup.name.to_string(), fetched)?);
+                } else if unapplied.is_some() {
                     let replay = Fetch::Directory(backup, etcd.as_deref());
                     self.transfer = Some(self.world.fetch(backup.name.to_string(), replay)?);
                 }

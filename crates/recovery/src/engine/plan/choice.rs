@@ -5,7 +5,7 @@
 
 use super::{Objection, Planner, Reason, Stop};
 use crate::engine::backup::Backup;
-use crate::engine::goal::Statement;
+use crate::engine::goal::{FROM_KEPT, Statement};
 use crate::engine::survey::{Answer, CopyId, Question, SurveyedHost};
 use crate::plan::members::is_quorum;
 use crate::plan::recover::{Continuation, HostFacts, MemberData, continuation};
@@ -88,7 +88,7 @@ impl Planner<'_> {
         let remedy = copies.iter().fold(Advice::from("choose one:"), |remedy, copy| {
             let from = match copy {
                 CopyId::Member(at) => &self.survey.hosts[*at].name,
-                _ => "backup",
+                _ => self.backup_choice(),
             };
             let text = format!("\n  - To restore all members from {}, run ", self.copy_name(*copy));
             advice!(remedy, text, self.command_from(from))
@@ -188,6 +188,8 @@ impl Planner<'_> {
         Ok(match self.relation(side, CopyId::Backup)? {
             Relation::Same | Relation::Behind => true,
             _ if side.revision >= backup.revision => false,
+            // Nothing in this command says that the source of a kept copy belongs to these members.
+            _ if backup.kept.is_some() && backup.cluster != Some(side.data.cluster) => false,
             // Another cluster that shares the backup's first writes was not emptied or set back.
             Relation::Forked { at: 2.. }
                 if backup.cluster.is_some_and(|id| id != side.data.cluster) =>
@@ -313,7 +315,8 @@ impl Planner<'_> {
             _ => return Ok(()),
         };
         let failure = Failure::refused(message);
-        let restore = advice!("\n  - To restore the backup, run ", self.command_from("backup"));
+        let restore =
+            advice!("\n  - To restore the backup, run ", self.command_from(backup.choice()));
         if from.is_some()
             && backup.is_archive()
             && survey.served_revision().is_some()
@@ -356,7 +359,7 @@ impl Planner<'_> {
         chosen.options.allow_healthy_cluster |=
             survey.holds_any_host() || !survey.is_unavailable(goal);
         chosen.same_command().purpose(match source {
-            "backup" => Action::RecoverNewest.purpose(),
+            "backup" | FROM_KEPT => Action::RecoverNewest.purpose(),
             "start" => "continue without the backup's writes",
             _ => Action::RecoverMember.purpose(),
         })

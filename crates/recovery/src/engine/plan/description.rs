@@ -15,8 +15,8 @@ use std::ops::{Add, AddAssign};
 pub(crate) enum Claim {
     /// All members will be restored from the data of the member with this name.
     RestoresMember(String),
-    /// All members will be restored from the salvaged data with this label.
-    RestoresSalvage(String),
+    /// All members will be restored from the salvaged data or the kept copy with this label.
+    RestoresLabelled(String),
     /// All members will be restored from the backup.
     RestoresBackup,
     /// A step will be taken. The phrase describes it.
@@ -43,7 +43,7 @@ impl Display for Claim {
         const RESTORED: &str = "All members will be restored from";
         match self {
             Self::RestoresMember(name) => write!(f, "{RESTORED} {}.", member_source_label(name)),
-            Self::RestoresSalvage(label) => write!(f, "{RESTORED} {label}."),
+            Self::RestoresLabelled(label) => write!(f, "{RESTORED} {label}."),
             Self::RestoresBackup => write!(f, "{RESTORED} the backup."),
             Self::Step(_, text) | Self::LaterChange(text) => f.write_str(text),
             Self::Loss { lost, place, is_lower_bound } => {

@@ -185,6 +185,9 @@ impl Planner<'_> {
                 member_source_label(&escape_controls(&self.survey.hosts[at].name))
             }
             CopyId::Restored(_) => "the recovered cluster".to_owned(),
+            CopyId::Backup if self.survey.backup().is_some_and(|it| it.kept.is_some()) => {
+                "the kept copy".to_owned()
+            }
             CopyId::Backup => "the backup".to_owned(),
             CopyId::Cluster => "the cluster".to_owned(),
         }

@@ -351,7 +351,7 @@ impl Draft {
     }
 
     /// The hosts whose members this draft replaces.
-    fn replaced(&self) -> Vec<usize> {
+    pub(crate) fn replaced(&self) -> Vec<usize> {
         let host = |step: &Step| match step {
             Step::Replace(at) => Some(*at),
             Step::SetAside | Step::AddLearner | Step::Join { has_data: false, .. } => Some(0),

@@ -153,9 +153,18 @@ impl Planner<'_> {
     }
 
     fn expect_previous(&self) -> Expected {
+        let survey = self.survey;
+        let serving = survey.select(|host| {
+            host.was_serving
+                && host.fault.is_none()
+                && !self.stays_stopped(host)
+                && self.state_after_undo(host) == StateAfterUndo::AsBefore
+        });
+        let was_serving = self.goal.was_serving || survey.reports().any(|host| host.was_serving);
         Expected {
-            gone: self.survey.restored_cluster(),
-            revision: i64::from(self.goal.was_serving && self.survey.later_recovery.is_none()),
+            gone: survey.restored_cluster(),
+            revision: i64::from(was_serving && survey.later_recovery.is_none()),
+            serving,
             ..Expected::default()
         }
     }

@@ -2,7 +2,8 @@
 
 use super::choice::Side;
 use super::{Draft, Expected, Kind, Objection, Planner, Reason, Source, Step, Stop};
-use crate::engine::goal::Statement;
+use crate::engine::backup::Backup;
+use crate::engine::goal::{FROM_KEPT, Statement};
 use crate::engine::survey::Question;
 use crate::member::StateAfterUndo;
 use crate::plan::recover::Continuation;
@@ -27,8 +28,7 @@ impl Planner<'_> {
             return Ok(false);
         }
         // A mistyped name must not stop the cluster.
-        let member = self.goal.chosen_source().filter(|from| !matches!(*from, "backup" | "start"));
-        member.map(|name| self.source_host(name)).transpose()?;
+        self.goal.chosen_member().map(|name| self.source_host(name)).transpose()?;
         // If the backup is chosen, the live data is read only to report what will be lost.
         if self.survey.is_backup_chosen(self.goal) || self.goal.options.dry_run {
             self.ask(Question::LiveData)?;
@@ -42,7 +42,7 @@ impl Planner<'_> {
         let Self { survey, goal } = *self;
         let backup = match goal.chosen_source() {
             Some("start") => return self.chosen_start(),
-            Some("backup") => survey.backup.clone().map_err(Objection::passed_on)?,
+            Some("backup" | FROM_KEPT) => survey.backup.clone().map_err(Objection::passed_on)?,
             Some(name) => return Ok(self.restore(Source::Host(self.intact_source(name)?))),
             None if survey.is_backup_chosen(goal) => survey.backup().cloned(),
             None => {
@@ -171,6 +171,11 @@ impl Planner<'_> {
         })
     }
 
+    /// The value of `--from` that chooses the survey's backup.
+    pub(super) fn backup_choice(&self) -> &'static str {
+        self.survey.backup().map_or("backup", Backup::choice)
+    }
+
     /// The objection to restoring a backup that the WAL of the host at index `at` may have passed.
     pub(super) fn wal_may_be_newer(&self, at: usize) -> Objection {
         let from = |source: &str| self.goal.with_source(Some(source));
@@ -178,14 +183,15 @@ impl Planner<'_> {
         let name = &host.name;
         let entries = host.data.as_ref().map_or(0, |data| data.beyond);
         let entries = rekindle_os::text::count(entries, "entry");
+        let backup = self.backup_choice();
         let text = format!(
             "add `--from {}` to restore that member's data including its WAL, or `--from \
-             backup` to restore the backup",
+             {backup}` to restore the backup",
             quote_for_display(name)
         );
         let choices = [
             from(name).purpose(Action::RecoverMember.purpose()),
-            from("backup").purpose("recover the cluster from the backup"),
+            from(backup).purpose("recover the cluster from the backup"),
         ];
         let failure = Failure::refused(format!(
             "cannot determine the newest source: the backup is newer than the database \

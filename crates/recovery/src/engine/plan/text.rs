@@ -3,6 +3,7 @@
 use super::{Claim, Description, Draft, Kind, Loss, Planner, Source, Step};
 use crate::engine::backup::Backup;
 use crate::engine::survey::{Answer, CopyId, Doubt, Question, SurveyedHost};
+use crate::member::copies::RestoredCopy;
 use crate::member::data_dir::DataDirState;
 use crate::member::{HostReport, Obstacle, StateAfterUndo};
 use crate::plan::members::is_quorum;
@@ -229,6 +230,11 @@ impl Planner<'_> {
         let mut text = format!("Recovery plan ({}):\n", goal.id);
         for host in &survey.hosts {
             let _ = writeln!(text, "  {}: {}", format_host(host), format_host_state(host));
+            for RestoredCopy { path, origin, .. } in &host.copies {
+                let copy = format!("{} has a copy of {}", path.display(), origin.label);
+                let _ =
+                    writeln!(text, "    {} (revision {})", escape_controls(&copy), origin.revision);
+            }
         }
         let running: Vec<_> =
             survey.reports().filter(|it| it.is_running).map(|it| &*it.name).collect();
@@ -240,7 +246,7 @@ impl Planner<'_> {
             );
         }
         if let Some(Backup { name, revision, time, .. }) =
-            survey.backup().filter(|_| salvaged.is_none())
+            survey.backup().filter(|it| salvaged.is_none() && it.kept.is_none())
         {
             let age = time.map(|time| {
                 format!(
@@ -324,16 +330,16 @@ impl Planner<'_> {
             }
             Source::Backup(backup) if backup.is_salvaged => {
                 self.hosts_text(Some(backup))
-                    + Claim::RestoresSalvage(backup.name.to_string())
+                    + Claim::RestoresLabelled(backup.name.to_string())
                     + "\n  that data is damaged, so some keys may be missing or wrong. The salvage \
                        report in this output has the details\n"
             }
             Source::Backup(backup) => {
-                self.hosts_text(None)
-                    + Claim::RestoresBackup
-                    + "\n"
-                    + wal
-                    + self.backup_loss(draft, backup)
+                let claim = match backup.kept {
+                    Some(_) => Claim::RestoresLabelled(backup.name.to_string()),
+                    None => Claim::RestoresBackup,
+                };
+                self.hosts_text(None) + claim + "\n" + wal + self.backup_loss(draft, backup)
             }
         };
         if goal.options.bump_revision.is_none() && !goal.is_from_older_release {
@@ -534,7 +540,8 @@ impl Planner<'_> {
                         .to_owned()
                 }
                 None if host.is_prepared => {
-                    "will delete the restored data, which etcd has not used yet".to_owned()
+                    "will delete the unused restored data, if its source can still be read"
+                        .to_owned()
                 }
                 None => "nothing to roll back on this host".to_owned(),
                 Some(_) if self.state_after_undo(host) == StateAfterUndo::Stopped => format!(

@@ -138,6 +138,7 @@ impl Backup {
                 directory: None,
                 _open_file: None,
                 point: Some(Arc::new(source)),
+                kept: None,
             });
         }
         let revision = facts.revision().get();

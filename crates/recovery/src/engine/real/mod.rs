@@ -25,8 +25,9 @@ use crate::auto_recovery;
 use crate::etcd_calls::{self, Change, ClusterView, Query, Reply, Request};
 use crate::health::{ObservedCluster, evaluate, observe};
 use crate::health_report::health_text;
-use crate::host::EtcdExit;
+use crate::host::{EtcdExit, wait_until_ready};
 use crate::member::addresses::{accepts_connections, resolve};
+use crate::member::copies::Origin;
 use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::member::join::{Joiner, new_replacement_id};
 use crate::member::restore_source::storage_for_restore;
@@ -48,7 +49,7 @@ use rekindle_ops::restore::data_dir::{
 use rekindle_ops::restore::history_records;
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
-use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::runtime::options::PointOptions;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
@@ -165,7 +166,11 @@ impl RealWorld {
         ];
         args.extend(self.catch_up_timeout.map(|it| format!("--catch-up={}ms", it.as_millis())));
         args.extend(transport.relays().then(|| "--accept-loss".to_owned()));
-        transport.replace(&args)
+        match transport.replace(&args) {
+            // The member was replaced. The coordinator checks the API servers when all members are.
+            Err(failure) if failure.kind == FailureKind::KubernetesNotReady => Ok(()),
+            replaced => replaced,
+        }
     }
 }
 
@@ -232,6 +237,10 @@ impl World for RealWorld {
             HostChange::Step(HostStep::Finish { .. }, _) if self.routes.is_none() => {
                 self.own_member()?.finish()?;
             }
+            HostChange::Step(HostStep::Readyz { ready_timeout }, _) if self.routes.is_none() => {
+                let found = wait_until_ready(&self.calls, &self.own_member()?.host, ready_timeout)?;
+                return Ok(serde_json::to_vec(&found).unwrap_or_default());
+            }
             HostChange::Step(step, input) => return self.transport(host).run(&step, input),
             HostChange::Replace(client_urls) => self.replace_on(host, &client_urls)?,
             HostChange::SetAside => {
@@ -254,12 +263,11 @@ impl World for RealWorld {
     fn build_on(
         &self,
         _: &Permit,
-        hosts: &[&Host],
-        step: &HostStep,
+        steps: &[(&Host, HostStep)],
         restore: &RestoreOptions,
     ) -> Result<Vec<Vec<u8>>, Failure> {
-        let hosts: Vec<_> = hosts.iter().map(|host| self.transport(host)).collect();
-        broadcast::build_on(&self.context, &hosts, step, restore)
+        let hosts: Vec<_> = steps.iter().map(|(host, step)| (self.transport(host), step)).collect();
+        broadcast::build_on(&self.context, &hosts, restore)
     }
 
     fn is_listening(&self, peer_urls: &[String]) -> bool {
@@ -337,13 +345,15 @@ impl World for RealWorld {
         copy: DataCopy<'_>,
         request: HistoryRequest,
     ) -> Result<HistoryReply, Failure> {
-        let (host, restored) = match copy {
+        let (host, restored, kept) = match copy {
             DataCopy::Backup(backup) => return request.answer(&*backup.source()?),
-            DataCopy::Member(host) => (host, false),
-            DataCopy::Restored(host) => (host, true),
+            DataCopy::Member(host) => (host, false, None),
+            DataCopy::Restored(host) => (host, true, None),
+            DataCopy::Kept(host, path) => (host, false, Some(path.to_owned())),
         };
         let request = serde_json::to_string(&request).unwrap_or_default();
-        self.transport(host).run_json(&HostStep::History { id: self.id.clone(), restored, request })
+        let step = HostStep::History { id: self.id.clone(), restored, kept, request };
+        self.transport(host).run_json(&step)
     }
 
     fn read_archives(
@@ -361,6 +371,11 @@ impl World for RealWorld {
         } else {
             check_source(&self.backup_context, restore)
         }
+    }
+
+    fn can_read_backup(&self, origin: &Origin) -> bool {
+        let RecoverOptions { store, keys, spool, .. } = &self.options;
+        origin.is_readable_backup(&self.backup_context, store, keys, spool.directory())
     }
 
     fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure> {

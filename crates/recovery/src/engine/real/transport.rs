@@ -587,6 +587,7 @@ mod tests {
             point: None,
             participants: None,
             prepared: false,
+            serving: false,
         }
     }
 

@@ -5,7 +5,7 @@ use super::{Plan, SiteSurvey, Step};
 use crate::engine::plan::Outcome;
 use crate::member::rebuild::{Placement, Stage};
 use crate::share::{IS, share_with_verb};
-use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::runtime::report::{Field, Report};
 use rekindle_ops::runtime::text::{key_value_lines, table};
 use rekindle_ops::runtime::time::format_time;
@@ -36,6 +36,9 @@ pub struct RebuildReport {
     /// Whether Kubernetes has rejected a change.
     #[serde(skip)]
     is_blocked: bool,
+    /// Whether the Node of a new host is not ready.
+    #[serde(skip)]
+    has_unready_node: bool,
     #[serde(skip)]
     text: String,
 }
@@ -183,6 +186,7 @@ impl RebuildReport {
             }),
             backups: observed.as_ref().map(|observed| plan.backups(observed)),
             is_blocked: observed.as_ref().is_some_and(|it| !it.rejections.is_empty()),
+            has_unready_node: observed.iter().flat_map(|it| &it.nodes).any(|node| !node.is_ready),
             outcome: observed.and_then(|observed| observed.etcd),
             next_steps,
             text,
@@ -193,16 +197,19 @@ impl RebuildReport {
     /// The status with which the command ends, after it has printed this report.
     ///
     /// # Errors
-    /// The cluster is available, but steps are left that the same command must finish.
+    /// The cluster is available, but steps are left, or a new Node is not ready.
     pub fn status(&self) -> Result<(), Failure> {
-        let left = if self.is_blocked {
-            "Kubernetes has rejected some steps"
+        let (left, kind) = if self.is_blocked {
+            ("Kubernetes has rejected some steps", FailureKind::Failed)
         } else if self.backups == Some(Backups::Incomplete) {
-            "its backups have not fully resumed"
+            ("its backups have not fully resumed", FailureKind::Failed)
+        } else if self.has_unready_node {
+            ("a new Node is not ready", FailureKind::KubernetesNotReady)
         } else {
             return Ok(());
         };
         Err(Failure::new(Code::Failed, format!("the cluster is available, but {left}"))
+            .of_kind(kind)
             .remedy("take the next steps that are listed above"))
     }
 }

@@ -557,6 +557,11 @@ impl Model {
             Some(("--from", "start")) => {
                 self.hosts_with_power().iter().any(|at| self.has_best_copy(*at))
             }
+            Some(("--from", "kept")) => {
+                let hosts = self.machines.iter().filter(|machine| machine.has_power);
+                let kept = hosts.flat_map(Machine::current_copies).map(|copy| &copy.data.writes);
+                kept.max_by_key(|writes| writes.len()).is_some_and(|it| it.starts_with(&self.truth))
+            }
             Some(("--from", "backup")) => self.archived_part() == self.best_copy(|_| true),
             _ if word == "--allow-live-peers" => false,
             _ if word.starts_with("data.fenced-") => {

@@ -2,10 +2,12 @@
 
 #![cfg(test)]
 
+use super::copies::MarkedData;
 use super::etcd::{Data, Listed};
 use super::model::{Model, Point};
 use crate::etcd_calls::Write;
 use crate::member::built::Stopped;
+use crate::member::copies::CopyState;
 use crate::member::data_dir::DataDirState;
 use crate::member::fault::DataFault;
 use crate::member::join::can_take_over;
@@ -62,12 +64,14 @@ pub(super) struct Machine {
     pub is_left_out: bool,
     /// What each operation has left on the disk.
     pub operations: BTreeMap<String, Operation>,
+    pub copies: Vec<MarkedData>,
 }
 
 /// The files of one operation on one host.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Operation {
     pub was_running: Option<bool>,
+    pub was_serving: bool,
     /// The directory that was moved aside, which may be empty. `None` if there is none.
     pub set_aside: Option<Option<Data>>,
     pub chosen_backup: Option<String>,
@@ -217,7 +221,8 @@ impl Model {
         let own = machine.old_data(holder);
         report.participants.clone_from(&operation.participants);
         (report.features.relays, report.is_left_out) = (true, machine.is_left_out);
-        report.features.compares = true;
+        (report.features.compares, report.features.keeps_copies) = (true, true);
+        (report.copies, report.was_serving) = (machine.reported_copies(id), operation.was_serving);
         report.client_urls = vec![client_url(at)];
         report.spare_bytes = Some(if self.is_near_quota { 0 } else { u64::MAX });
         report.is_prepared = operation.prepared.is_some() && operation.was_running.is_none();
@@ -363,6 +368,7 @@ impl Model {
                     .ok_or_else(|| Failure::refused("no new data directory has been prepared"))?,
             );
             (machine.fence, machine.is_unreadable) = (None, false);
+            machine.move_copies(id, Some(CopyState::Staged), None);
         }
         self.start_step(at, false);
         let data = self.machines[at].data.as_ref().filter(|data| !data.is_corrupt);
@@ -396,6 +402,9 @@ impl Model {
         then: StateAfterUndo,
     ) -> Result<(), Failure> {
         let machine = &mut self.machines[at];
+        if machine.check_fence(id).is_ok() {
+            machine.roll_back_copies(id);
+        }
         let was_running = machine.operations.get(id).and_then(|operation| operation.was_running);
         if was_running.is_none()
             && then == StateAfterUndo::AsBefore

@@ -353,6 +353,7 @@ impl Model {
             }
             1 => {
                 (machine.data, machine.operations, machine.is_left_out) = Default::default();
+                machine.copies.clear();
                 "loses its disk"
             }
             2 => {

@@ -31,6 +31,8 @@ pub(super) struct Command {
     pub has_missed_archive: bool,
     /// The machines to which one of its queries was lost.
     pub missed_hosts: BTreeSet<usize>,
+    /// The machines that have died after one of its discards, and so after it had read the source.
+    pub died: BTreeSet<usize>,
     /// The machines whose reports it has got.
     pub inspected: BTreeSet<usize>,
 }

@@ -6,6 +6,7 @@
 
 mod administrator;
 mod api;
+mod copies;
 mod disturbances;
 mod etcd;
 mod exemptions;

@@ -2,8 +2,9 @@
 
 #![cfg(test)]
 
-use super::administrator::Administrator;
+use super::administrator::{Administrator, words};
 use super::model::Model;
+use super::world::Mishap;
 use crate::engine::plan::{Claim, Reason};
 use parking_lot::Mutex;
 use rekindle_ops::runtime::error::Failure;
@@ -22,8 +23,7 @@ fn clusters() -> impl Iterator<Item = Mutex<Model>> {
 
 /// Runs a command, which must break no invariant.
 fn run(model: &Mutex<Model>, here: usize, line: &str) -> Result<(), Failure> {
-    let words = line.split(' ').map(str::to_owned).collect();
-    let result = Administrator::new(model).run(&(here, words), None);
+    let result = Administrator::new(model).run(&(here, words(line)), None);
     let model = model.lock();
     assert!(
         model.fault.is_none(),
@@ -192,4 +192,33 @@ fn the_backup_is_a_choice_if_the_members_have_different_writes() {
             failure.remedy.iter().flat_map(Advice::suggestions).flat_map(|it| &it.argv);
         assert!(arguments.any(|it| it.text() == "--from=backup"), "{failure}");
     }
+}
+
+#[test]
+fn the_data_of_a_source_that_dies_during_its_restore_is_not_lost() {
+    let mut kept = 0;
+    for (model, members) in current_clusters() {
+        let newest = {
+            let mut model = model.lock();
+            model.has_capture = false;
+            model.write();
+            crash(&mut model, &members);
+            members.iter().filter(|at| **at != 3).for_each(|at| model.machines[*at].data = None);
+            model.data(3).writes.clone()
+        };
+        for changes in 1..=2 * members.len() {
+            let model = Mutex::new(model.lock().clone());
+            let mishap = Some((changes, Mishap::HostDies));
+            let _ = Administrator::new(&model).run(&(2, words("recover --all-members")), mishap);
+            let has_copy = model.lock().machines[2].current_copies().next().is_some();
+            if has_copy && model.lock().machines[3].is_gone {
+                kept += 1;
+                let is_recovered = succeeds(&model, 2, "recover --all-members --exclude-member=m3");
+                let model = model.lock();
+                let has_all = is_recovered && model.data(2).writes.starts_with(&newest);
+                assert!(has_all, "{}", model.story.join("\n"));
+            }
+        }
+    }
+    assert!(kept > 0);
 }

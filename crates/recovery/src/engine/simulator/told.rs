@@ -52,7 +52,7 @@ impl Told {
 
     pub(super) fn restores(&self) -> bool {
         self.restores_member()
-            || self.says(|it| matches!(it, Claim::RestoresBackup | Claim::RestoresSalvage(_)))
+            || self.says(|it| matches!(it, Claim::RestoresBackup | Claim::RestoresLabelled(_)))
     }
 
     pub(super) fn restores_member(&self) -> bool {

@@ -12,6 +12,7 @@ use crate::engine::world::{
 };
 use crate::engine::{self, Backup, Goal, Intent, RecoverOptions};
 use crate::etcd_calls::{Change, ClusterView, Proof, Query, Reply, Write};
+use crate::member::copies::Origin;
 use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::member::{Availability, HostReport, HostStep, Rejection, VoterSets, VotersAt};
 use crate::remedy::{Action, Part, Remedy};
@@ -179,13 +180,14 @@ impl SimulatedWorld<'_> {
         input: Option<&Path>,
     ) -> Result<Vec<u8>, Failure> {
         match step {
-            HostStep::Fence { id, chosen, participants, prepared, .. } => {
+            HostStep::Fence { id, chosen, participants, prepared, serving, .. } => {
                 let truth = model.truth.clone();
                 model.earlier_truth.entry(id.clone()).or_insert(truth);
                 model.fence_step(at, id)?;
                 let operation = model.machines[at].operations.entry(id.clone()).or_default();
                 operation.chosen_backup.clone_from(chosen);
                 operation.participants.clone_from(participants);
+                operation.was_serving |= serving;
                 if let Some(from) = chosen.as_ref().filter(|_| *prepared) {
                     return Ok(serde_json::to_vec(&model.adopt_step(at, id, from)).unwrap());
                 }
@@ -195,7 +197,7 @@ impl SimulatedWorld<'_> {
                 model.machines[at].operations.entry(id.clone()).or_default().received = Some(point);
             }
             HostStep::Stage { id, from, initial_cluster, options, restore } => {
-                if options.built && model.machines[at].is_released {
+                if (options.built || options.origin.is_some()) && model.machines[at].is_released {
                     model.fail("a released host gets a flag that it does not know", "--built");
                 }
                 if model.machines[at].fence.is_some() && model.check_quota(&restore.0).is_err() {
@@ -210,6 +212,7 @@ impl SimulatedWorld<'_> {
                 let label = (!options.beside_etcd).then_some(&**from);
                 let token = restore.0.target.member_token.as_ref().map(|it| it.parse().unwrap());
                 let summary = model.stage_step(at, id, label, &members, token, source)?;
+                model.mark_staged(at, id, options.origin.as_deref());
                 if let Some(cluster) =
                     model.machines[at].operations[id].staged.as_ref().map(|data| data.cluster)
                 {
@@ -225,6 +228,7 @@ impl SimulatedWorld<'_> {
             }
             HostStep::Start { .. } => model.restart_step(at)?,
             HostStep::Undo { id, then } => model.undo_step(at, id, *then)?,
+            HostStep::Discard { kept } => model.discard_step(at, kept)?,
             HostStep::Finish { .. } => {}
             other => panic!("{other:?} changes nothing"),
         }
@@ -356,7 +360,10 @@ impl World for SimulatedWorld<'_> {
         let none = |()| Vec::new();
         match change {
             HostChange::Step(step, input) => {
-                self.change(at, |model| self.run_step(model, at, &step, input))
+                let reply = self.change(at, |model| self.run_step(model, at, &step, input));
+                let is_discard = matches!(step, HostStep::Discard { .. });
+                self.model.lock().command.died.extend((is_discard && reply.is_err()).then_some(at));
+                reply
             }
             HostChange::Replace(urls) => {
                 let mut options = RecoverOptions {
@@ -406,17 +413,17 @@ impl World for SimulatedWorld<'_> {
     fn build_on(
         &self,
         permit: &Permit,
-        hosts: &[&Host],
-        step: &HostStep,
+        steps: &[(&Host, HostStep)],
         restore: &RestoreOptions,
     ) -> Result<Vec<Vec<u8>>, Failure> {
-        let mut step = step.clone();
-        if let HostStep::Stage { restore: sent, .. } = &mut step {
-            sent.0.as_mut().clone_from(restore);
-        }
-        let stage =
-            |host: &&Host| self.change_host(permit, host, HostChange::Step(step.clone(), None));
-        for_each(self, hosts, stage).into_iter().collect()
+        let stage = |(host, step): &(&Host, HostStep)| {
+            let mut step = step.clone();
+            if let HostStep::Stage { restore: sent, .. } = &mut step {
+                sent.0.as_mut().clone_from(restore);
+            }
+            self.change_host(permit, host, HostChange::Step(step, None))
+        };
+        for_each(self, steps, stage).into_iter().collect()
     }
 
     fn is_listening(&self, peer_urls: &[String]) -> bool {
@@ -536,6 +543,9 @@ impl World for SimulatedWorld<'_> {
             DataCopy::Backup(backup) => {
                 self.call_archive()?.point(Path::new(backup.name.location()))?.writes
             }
+            DataCopy::Kept(host, path) => {
+                self.ask_host(host.connection)?.kept_point(host.connection, path)?.writes
+            }
             DataCopy::Member(host) | DataCopy::Restored(host) => {
                 let model = self.ask_host(host.connection)?;
                 let machine = &model.machines[host.connection];
@@ -593,8 +603,17 @@ impl World for SimulatedWorld<'_> {
         self.call_archive()?.check_quota(options)
     }
 
+    fn can_read_backup(&self, origin: &Origin) -> bool {
+        let read = |location| self.call_archive().ok()?.point(Path::new(location)).ok();
+        let point = origin.location.as_ref().and_then(read);
+        point.is_some_and(|point| point.writes.len() as i64 + 1 == origin.revision)
+    }
+
     fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure> {
         let point = match what {
+            Fetch::Step(host, HostStep::Send { kept: Some(path), .. }) => {
+                self.call_host(host.connection)?.kept_point(host.connection, &path)?
+            }
             Fetch::Step(host, HostStep::Send { id, .. }) => {
                 let model = self.call_host(host.connection)?;
                 let data = model.machines[host.connection].operations[&id]

@@ -3,7 +3,7 @@
 use super::compare::relate;
 use super::{Doubt, Question, Survey, SurveyedHost, is_empty_archive};
 use crate::engine::backup::Backup;
-use crate::engine::goal::{Goal, Intent};
+use crate::engine::goal::{FROM_KEPT, Goal, Intent};
 use crate::engine::world::{DataCopy, Host, World, all_or_first_failure, for_each};
 use crate::etcd_calls::{ClusterView, Query, Reply};
 use crate::member::{HostReport, HostStep, evidence};
@@ -226,7 +226,7 @@ impl Survey {
         goal: &mut Goal,
     ) -> Result<(), Failure> {
         self.find_backup(world, goal)?;
-        let likely = self.likely_backup(world);
+        let likely = self.likely_backup(world).or_else(|| self.kept_copies().into_iter().next());
         if !goal.all_members() {
             goal.options.hosts.all_members = self.implies_all_members(world, goal, likely.as_ref());
         }
@@ -234,10 +234,8 @@ impl Survey {
         if goal.all_members() {
             let mut found = self.connect_to_other_members(world, goal, likely.as_ref());
             // `--from` needs no archive, unless only the archive lists the member that it names.
-            let is_missing = |name: &str| {
-                name != "backup" && name != "start" && self.reports().all(|it| it.name != name)
-            };
-            if likely.is_none() && goal.chosen_source().is_some_and(is_missing) {
+            let is_missing = |name: &str| self.reports().all(|it| it.name != name);
+            if likely.is_none() && goal.chosen_member().is_some_and(is_missing) {
                 let listing = open_configured_archives(world, goal, &[], &mut Vec::new())
                     .unwrap_or_else(|failure| recommended_backup(world, &failure));
                 found = self.connect_to_other_members(world, goal, listing.as_ref());
@@ -255,10 +253,12 @@ impl Survey {
             }));
         }
         // An ambiguous archive can mean that the members were started empty.
-        if let Err(failure @ Failure { kind: FailureKind::Ambiguous, .. }) = &self.backup {
+        if let Err(failure @ Failure { kind: FailureKind::Ambiguous, .. }) = &self.backup
+            && !goal.chooses_kept_copy()
+        {
             return Err(failure.clone());
         }
-        Ok(())
+        self.offer_kept_copy(world, goal)
     }
 
     /// The backup whose members are searched for. Until their disks tell which history is meant, that
@@ -289,7 +289,7 @@ impl Survey {
             let path = options.store.source_path(options.source.as_deref())?;
             let opened = world.open_backup(&path, &options.point, &members);
             opened.inspect_err(|failure| failures.push(failure.clone())).map(Some)
-        } else if goal.chosen_source().is_none_or(|it| it == "backup")
+        } else if goal.chosen_source().is_none_or(|it| matches!(it, "backup" | FROM_KEPT))
             && (has_nothing || goal.all_members() || !options.copy)
         {
             open_configured_archives(world, goal, &members, &mut failures)
@@ -302,11 +302,10 @@ impl Survey {
                 self.backup = Err(with_recommended_point(goal, failure));
                 continue;
             }
-            let is_fatal = failure.code == Code::Interrupted
-                || (is_named && !goal.all_members())
+            let is_needed = (is_named && !goal.all_members())
                 || (is_named && matches!(failure.code, Code::Usage | Code::NotFound))
                 || goal.selects_point;
-            if is_fatal {
+            if failure.code == Code::Interrupted || (is_needed && !goal.chooses_kept_copy()) {
                 return Err(failure);
             }
             if !is_empty_archive(&failure) {

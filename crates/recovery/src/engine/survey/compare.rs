@@ -80,7 +80,7 @@ impl Survey {
             CopyId::Member(at) | CopyId::Restored(at) if !self.hosts[at].features.compares => None,
             CopyId::Member(at) => Some(DataCopy::Member(&self.hosts[at].host)),
             CopyId::Restored(at) => Some(DataCopy::Restored(&self.hosts[at].host)),
-            CopyId::Backup => backup.map(DataCopy::Backup),
+            CopyId::Backup => backup.map(Backup::data_copy),
             CopyId::Cluster => None,
         });
         let mut revisions = [0; 2];

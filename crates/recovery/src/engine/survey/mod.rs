@@ -9,13 +9,14 @@ mod compare;
 mod doubt;
 mod histories;
 mod hosts;
+mod kept;
 mod member_ids;
 mod questions;
 mod roster;
 mod service;
 
 use super::backup::Backup;
-use super::goal::Goal;
+use super::goal::{FROM_KEPT, Goal};
 use super::world::Host;
 use crate::etcd_calls::{ClusterView, MemberState, MemberView};
 use crate::member::addresses::OldAddress;
@@ -189,6 +190,19 @@ impl Survey {
         self.unreached.iter().filter(|host| !is_gone(host)).collect()
     }
 
+    /// The hosts that could not be asked, unless the other hosts show that they have no part in this recovery.
+    pub(super) fn missed_by_rollback(&self, goal: &Goal) -> Vec<&UnreachedHost> {
+        let participants = self.participants();
+        let restored = self.restored_voters();
+        let has_part = |member: &Voter| {
+            let mut known = participants.iter().chain(&restored);
+            participants.is_empty() || known.any(|it| it.has_any_url(&member.peer_urls))
+        };
+        let mut hosts = self.unreached(goal);
+        hosts.retain(|host| host.member.as_ref().is_none_or(has_part));
+        hosts
+    }
+
     /// Whether every known member is on one of the hosts, and is stopped.
     pub(super) fn are_all_stopped(&self, goal: &Goal) -> bool {
         goal.all_members()
@@ -291,7 +305,7 @@ impl Survey {
     /// Whether the user chose the backup, whatever data the hosts have.
     pub(super) fn is_backup_chosen(&self, goal: &Goal) -> bool {
         let is_explicit = self.backup().is_some_and(|backup| backup.is_explicit);
-        goal.chosen_source().map_or(is_explicit, |from| from == "backup")
+        goal.chosen_source().map_or(is_explicit, |from| matches!(from, "backup" | FROM_KEPT))
     }
 
     /// Whether this host builds the database for all hosts. A released binary restores a source itself.
@@ -307,8 +321,8 @@ impl Survey {
     /// The hosts that lack room for that, each with the missing bytes. `None` if something else is against it:
     /// the user must have chosen the backup, and a cluster that is behind it was emptied or set back.
     pub(super) fn lack_of_room(&self, goal: &Goal) -> Option<Vec<(&str, u64)>> {
-        let backup =
-            self.backup().filter(|it| it.directory.is_none() && self.is_backup_chosen(goal))?;
+        let backup = self.backup().filter(|it| it.directory.is_none() && it.kept.is_none());
+        let backup = backup.filter(|_| self.is_backup_chosen(goal))?;
         let revision = self.served_revision()?;
         if (revision < backup.revision && !goal.options.copy) || self.holds_any_host() {
             return None;

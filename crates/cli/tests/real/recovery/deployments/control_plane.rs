@@ -47,10 +47,15 @@ fn a_restore_from_before_a_key_rotation_needs_consent_and_reports_the_api_server
         assert!(refusal.contains("aescbc:key1") && refusal.contains("--accept-loss"), "{refusal}");
     }
     let flags = ["--yes", "--accept-loss", "--ready-timeout=40s", "-w=json"];
-    let output = host.rekindle(0, &[&GO_BACK[..], &flags].concat());
+    let output = host.rekindle(1, &[&GO_BACK[..], &flags].concat());
     let (text, json) = (told(&output), serde_json::from_slice::<Value>(&output.stdout).unwrap());
     assert_eq!(json["outcome"]["apiServers"]["ready"], false, "{text}");
     assert!(text.contains("Kubernetes is not ready") && !text.contains("Recovered in"), "{text}");
+    // The restored cluster was not rolled back.
+    assert!(json["outcome"]["revision"].as_u64().unwrap() > 1_000_000_000, "{text}");
+    assert!(
+        host.etcdctl(LOCAL, &["endpoint", "status", "-w=json"]).contains("\"revision\":1000000")
+    );
 }
 
 #[test]

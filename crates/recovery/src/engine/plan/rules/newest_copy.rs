@@ -297,6 +297,11 @@ fn no_source_may_be_newer(planner: Planner<'_>, source: &Source) -> Result<(), S
             goal.same_command().arg("--accept-loss"),
             Some(Statement::AcceptLoss),
         ),
+        Source::Backup(backup) if !backup.is_archive() => (
+            survey.is_backup_chosen(goal),
+            goal.with_source(Some(backup.choice())),
+            Some(Statement::From(backup.choice().to_owned())),
+        ),
         Source::Backup(backup) => {
             let sources = backup.restore.source.iter().map(|source| source.display());
             let command = sources

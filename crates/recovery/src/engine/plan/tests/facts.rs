@@ -166,6 +166,12 @@ pub(super) struct HostFacts {
     /// A later recovery, with this ID, has restored the host again.
     #[arg(long)]
     pub later_recovery: Option<String>,
+    /// A rollback has kept a copy of the data of m3, which had this revision in cluster c1.
+    #[arg(long)]
+    pub kept: Option<i64>,
+    /// That copy is corrupt.
+    #[arg(long)]
+    pub kept_corrupt: bool,
 }
 
 /// What the members have in common.

@@ -4,6 +4,7 @@
 
 use super::facts::{Facts, History, HostFacts};
 use crate::etcd_calls::Write;
+use crate::member::copies::{CopyState, Origin, RestoredCopy};
 use crate::member::data_dir::DataDirState;
 use crate::member::fault::DataFault;
 use crate::member::features::Features;
@@ -185,6 +186,19 @@ impl Facts {
             report.writes = Vec::from_iter((revision > 1).then_some(last));
             report.is_founded_alone = voters.len() + learners.len() == 1 && !data.restored;
         }
+        report.copies.extend(host.kept.map(|revision| RestoredCopy {
+            path: format!("{DATA_DIR}.kept-recover-0").into(),
+            id: "recover-0".to_owned(),
+            state: CopyState::Kept,
+            origin: Origin {
+                label: "the data of m3".to_owned(),
+                revision,
+                member: Some("m3".to_owned()),
+                location: None,
+                evidence: Some(MemberEvidence::of_status(0xc1, revision)),
+            },
+            voters: voters.clone(),
+        }));
         let peers = self.members_of(data).filter(|peer| peer.name != host.name);
         report.initial_peers = peers.map(HostFacts::peer_url).collect();
         report.installed = host.downgraded.clone().map(|version| crate::member::InstalledEtcd {

@@ -8,6 +8,7 @@ use crate::engine::execute::Permit;
 use crate::engine::world::{Archived, DataCopy, Fetch, Host, HostChange, Note, Target, World};
 use crate::engine::{Backup, Goal, Intent, RecoverOptions};
 use crate::etcd_calls::{Change, ClusterView, Query, Reply, Write};
+use crate::member::copies::Origin;
 use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::member::join::can_take_over;
 use crate::member::{HostReport, HostStep, VoterSets, VotersAt};
@@ -111,8 +112,7 @@ impl World for ScenarioWorld<'_> {
     fn build_on(
         &self,
         _: &Permit,
-        _: &[&Host],
-        _: &HostStep,
+        _: &[(&Host, HostStep)],
         _: &RestoreOptions,
     ) -> Result<Vec<Vec<u8>>, Failure> {
         unreachable!("the planner has no permit")
@@ -197,6 +197,13 @@ impl World for ScenarioWorld<'_> {
         let data = match copy {
             DataCopy::Member(host) => self.facts_of(host).data.clone(),
             DataCopy::Restored(host) => self.facts_of(host).present_data(),
+            DataCopy::Kept(host, _) if self.facts_of(host).kept_corrupt => {
+                return Err(Failure::new(Code::BadData, "HashKV mismatch"));
+            }
+            DataCopy::Kept(host, _) => {
+                let HostFacts { data, kept, .. } = self.facts_of(host);
+                History { revision: kept.unwrap(), fork: None, ..data.clone() }
+            }
             DataCopy::Backup(backup) => {
                 History { revision: backup.revision, ..self.archive()?.data.clone() }
             }
@@ -238,6 +245,10 @@ impl World for ScenarioWorld<'_> {
             return Err(Failure::refused("the database would exceed the quota"));
         }
         Ok(())
+    }
+
+    fn can_read_backup(&self, _: &Origin) -> bool {
+        unreachable!("the planner discards nothing")
     }
 
     fn fetch(&self, name: String, what: Fetch<'_>) -> Result<Backup, Failure> {
