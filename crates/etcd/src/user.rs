@@ -10,9 +10,9 @@ use std::fmt;
 /// The name of the user and of the role that administer etcd.
 pub(crate) const ROOT: &[u8] = b"root";
 /// The fields of `authpb.User`.
-const PASSWORD: u32 = 2;
+pub(crate) const PASSWORD: u32 = 2;
 pub(crate) const USER_ROLE: u32 = 3;
-const OPTIONS: u32 = 4;
+pub(crate) const OPTIONS: u32 = 4;
 
 /// A user of etcd. The `Debug` output hides the hash.
 #[derive(Clone, PartialEq, Eq)]

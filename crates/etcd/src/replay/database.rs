@@ -1,9 +1,11 @@
 //! Continues an intact database with the entries of its member's WAL.
 
 use super::Undecided;
+use super::access::Access;
+use super::change::Pairs;
 use super::entries::{Log, UnreadableWal, Wal};
 use super::keyspace::{Keyspace, Record};
-use super::replayer::{Access, Leases, Pairs, Replayer};
+use super::replayer::{Leases, Replayer};
 use super::request::Request;
 use crate::backend::{Backend, Facts};
 use crate::error::{Error, RecordDamage, RecordFault};
@@ -13,7 +15,6 @@ use crate::restore::RebuildError;
 use crate::revision::Revision;
 use crate::schema;
 use crate::status::read_record;
-use crate::user::{ROOT, has_root_role};
 use rekindle_bolt::{
     BulkWriter, Damage, Finished, Halt, Layout, Pair, Part, ReadAt, Scan, Visit, check,
 };
@@ -119,7 +120,7 @@ impl Replay {
             match replayer.apply(&request) {
                 Ok(effect) => {
                     records.extend(effect.records);
-                    changes.extend(effect.change);
+                    changes.extend(effect.changes);
                 }
                 Err(reason) => {
                     stop = Some(undecided(&request, reason));
@@ -212,7 +213,7 @@ fn start<'a>(
     let leases = buckets.get(schema::LEASE).into_iter().flat_map(Pairs::keys);
     let leases = leases.filter_map(|key| key.as_slice().try_into().ok());
     let known = leases.map(|key| (i64::from_be_bytes(key), Some(true))).collect();
-    let root = buckets.get(schema::AUTH_USERS).and_then(|users| users.get(ROOT));
+    let bucket = |name: &[u8]| Some(buckets.get(name).cloned().unwrap_or_default());
     Replayer {
         keyspace,
         revision,
@@ -222,7 +223,10 @@ fn start<'a>(
             has_alarm: !facts.alarms.is_empty(),
             is_auth_on: facts.auth.enabled,
             auth_revision: facts.auth.revision.unwrap_or_default(),
-            has_root: Some(root.is_some_and(|user| has_root_role(user))),
+            users: bucket(schema::AUTH_USERS),
+            roles: bucket(schema::AUTH_ROLES),
+            as_of: facts.consistent_index.unwrap_or_default().0,
+            line: facts.marks.written_by(),
         },
     }
 }

@@ -1,9 +1,11 @@
 //! The keys that replayed requests touch, and how much is known about each of them.
 
 use super::Undecided;
+use super::needs::Right;
 use super::request::{End, KeySet, Kind, Op, Request, Span, Target};
 use crate::kv::KeyValue;
 use crate::revision::{RecordKey, Revision};
+use crate::user::ROOT;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -50,8 +52,8 @@ pub(crate) struct Keyspace {
     tracked: KeySet,
     /// The keys whose values are needed.
     valued: KeySet,
-    /// The leases that are revoked, and the keys that have been attached to one of them.
-    revoked: (BTreeSet<i64>, BTreeSet<Vec<u8>>),
+    /// The leases whose keys are needed, and the keys that have been attached to one of them.
+    leased: (BTreeSet<i64>, BTreeSet<Vec<u8>>),
     keys: BTreeMap<Vec<u8>, KeyState>,
     /// Each lease with each tracked key that is attached to it.
     attached: BTreeSet<(i64, Vec<u8>)>,
@@ -73,10 +75,16 @@ pub(crate) struct Keyspace {
 impl Keyspace {
     /// An empty keyspace that tracks what `requests` read or write.
     pub(crate) fn of<'a>(requests: impl Iterator<Item = Request<'a>>) -> Self {
-        let (mut tracked, mut valued, mut revoked) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut tracked, mut valued, mut leases) = (Vec::new(), Vec::new(), BTreeSet::new());
         for request in requests {
             if let Kind::Revoke(lease) = request.kind {
-                revoked.insert(lease);
+                leases.insert(lease);
+            } else if !request.caller.user.is_empty() && request.caller.user != ROOT {
+                for need in request.needs().unwrap_or_default() {
+                    if let Right::Lease(lease) = need.right {
+                        leases.insert(lease);
+                    }
+                }
             }
             for compare in &request.compares {
                 tracked.push(compare.span());
@@ -87,18 +95,18 @@ impl Keyspace {
                 valued.extend(matches!(op, Op::Put { value: None, .. }).then(|| op.span()));
             }
         }
-        revoked.remove(&0);
+        leases.remove(&0);
         Self {
             tracked: tracked.into_iter().collect(),
             valued: valued.into_iter().collect(),
-            revoked: (revoked, BTreeSet::new()),
+            leased: (leases, BTreeSet::new()),
             ..Self::default()
         }
     }
 
     /// Whether the requests depend on any record.
     pub(crate) fn needs_records(&self) -> bool {
-        !self.tracked.is_empty() || !self.revoked.0.is_empty()
+        !self.tracked.is_empty() || !self.leased.0.is_empty()
     }
 
     /// Adds the next record of the history.
@@ -106,7 +114,7 @@ impl Keyspace {
         if self.tracked_bytes > TRACKED_BYTES_MAX || kv.key.is_empty() {
             return;
         }
-        let (leases, leased_keys) = &mut self.revoked;
+        let (leases, leased_keys) = &mut self.leased;
         if leases.contains(&kv.lease) && leased_keys.insert(kv.key.to_vec()) {
             self.tracked_bytes += kv.key.len() + KEY_OVERHEAD;
         }
@@ -220,13 +228,18 @@ impl Keyspace {
         from.take_while(move |(id, _)| *id == lease).map(|(_, key)| key.as_slice())
     }
 
-    /// Deletes the keys that are attached to `lease`, as `revision`.
-    pub(crate) fn revoke(&mut self, lease: i64, revision: i64) -> Result<Vec<Record>, Undecided> {
+    /// All keys that are attached to `lease`, ascending. Fails if they are uncertain.
+    pub(super) fn leased_keys(&self, lease: i64) -> Result<Vec<&[u8]>, Undecided> {
         self.ensure_within_limits()?;
         if self.has_loss() || self.assumed_from.is_some() {
             return Err(Undecided::Lease);
         }
-        let keys: Vec<_> = self.attached_to(lease).map(<[u8]>::to_vec).collect();
+        Ok(self.attached_to(lease).collect())
+    }
+
+    /// Deletes the keys that are attached to `lease`, as `revision`.
+    pub(crate) fn revoke(&mut self, lease: i64, revision: i64) -> Result<Vec<Record>, Undecided> {
+        let keys: Vec<_> = self.leased_keys(lease)?.into_iter().map(<[u8]>::to_vec).collect();
         let mut records = Vec::new();
         keys.iter().try_for_each(|key| self.write(key, None, revision, &mut records))?;
         Ok(records)

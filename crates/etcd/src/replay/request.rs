@@ -8,7 +8,7 @@ use crate::wire::{Fields, WireFault};
 use std::cmp::Ordering;
 
 /// Transactions that are nested deeper are not decoded.
-const DEPTH_MAX: usize = 32;
+pub(super) const DEPTH_MAX: usize = 32;
 
 /// The end of a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +34,8 @@ impl End {
 /// A range of keys: its first key, and its end.
 pub(crate) type Span<'a> = (&'a [u8], End);
 
-fn span<'a>(key: &'a [u8], range_end: &[u8]) -> Span<'a> {
+/// The keys that a key and a range end of etcd's API stand for.
+pub(super) fn span<'a>(key: &'a [u8], range_end: &[u8]) -> Span<'a> {
     match range_end {
         [] => (key, End::after(key)),
         [0] => (key, End::Unbounded),
@@ -207,6 +208,16 @@ pub(crate) enum Kind {
     Unknown,
 }
 
+/// The header of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Caller<'a> {
+    pub request_id: u64,
+    /// Empty if the request has no user.
+    pub user: &'a [u8],
+    /// The auth revision at which the user was authenticated.
+    pub auth_revision: u64,
+}
+
 /// A decoded entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Request<'a> {
@@ -220,8 +231,9 @@ pub(crate) struct Request<'a> {
     pub steps: Vec<Step<'a>>,
     /// Upper bound of the number of records that it writes.
     pub records_max: i64,
-    /// The auth revision in its header, if the header names the user root.
-    pub root_revision: Option<u64>,
+    pub caller: Caller<'a>,
+    /// The field number and the message of a write, or of a change of users or roles.
+    pub body: (u32, &'a [u8]),
 }
 
 impl<'a> Request<'a> {
@@ -239,7 +251,8 @@ impl<'a> Request<'a> {
             compares: Vec::new(),
             steps: Vec::new(),
             records_max: 0,
-            root_revision: None,
+            caller: Caller::default(),
+            body: (0, &[]),
         };
         if request.read(data).is_err() || request.kind == Kind::Unknown {
             (request.kind, request.records_max) = (Kind::Unknown, i64::MAX);
@@ -286,6 +299,7 @@ impl<'a> Request<'a> {
                 1 | 3 | 11 | 1012 | 1013 | 1102 | 1106 | 1107 | 1202 | 1300..=1302 | 9900 => {}
                 4..=6 => {
                     self.kind = Kind::Simple;
+                    self.body = (field.number, field.bytes()?);
                     // A RequestOp has the same operations, numbered from 2.
                     self.steps =
                         Vec::from_iter(self.read_op(field.number - 2, field.bytes()?, 0)?);
@@ -304,11 +318,17 @@ impl<'a> Request<'a> {
                 10 => self.kind = Kind::Switch(Switch::Alarm),
                 100 => {
                     let header = field.bytes()?;
-                    let revision = int(header, 3)?.cast_unsigned();
-                    self.root_revision = (bytes(header, 2)? == b"root").then_some(revision);
+                    self.caller = Caller {
+                        request_id: int(header, 1)?.cast_unsigned(),
+                        user: bytes(header, 2)?,
+                        auth_revision: int(header, 3)?.cast_unsigned(),
+                    };
                 }
                 1000 | 1011 => self.kind = Kind::Switch(Switch::Auth(field.number == 1000)),
-                1100..=1204 => self.kind = Kind::Permissions,
+                1100..=1204 => {
+                    self.kind = Kind::Permissions;
+                    self.body = (field.number, field.bytes()?);
+                }
                 _ => self.kind = Kind::Unknown,
             }
         }
@@ -394,14 +414,21 @@ impl<'a> Request<'a> {
     }
 }
 
-fn int(message: &[u8], number: u32) -> Result<i64, WireFault> {
+pub(super) fn int(message: &[u8], number: u32) -> Result<i64, WireFault> {
     Fields::of(message).try_fold(0, |found, field| {
         field.and_then(|field| if field.number == number { field.int64() } else { Ok(found) })
     })
 }
 
-fn bytes(message: &[u8], number: u32) -> Result<&[u8], WireFault> {
+pub(super) fn bytes(message: &[u8], number: u32) -> Result<&[u8], WireFault> {
     Fields::of(message).try_fold([].as_slice(), |found, field| {
         field.and_then(|field| if field.number == number { field.bytes() } else { Ok(found) })
     })
+}
+
+/// The values of a repeated field.
+pub(super) fn repeated(message: &[u8], number: u32) -> Result<Vec<&[u8]>, WireFault> {
+    let fields = Fields::of(message)
+        .filter(|field| field.is_err() || field.is_ok_and(|field| field.number == number));
+    fields.map(|field| field?.bytes()).collect()
 }

@@ -9,11 +9,13 @@ use super::input::SalvageError;
 use super::report::{AuthOutcome, BucketReport, Origin};
 use super::roots::{Root, Roots};
 use crate::ids::RaftIndex;
-use crate::replay::replayer::{Access, Change};
+use crate::replay::access::Access;
+use crate::replay::change::Change;
 use crate::restore::RebuildError;
 use crate::revision::{RecordKey, Revision};
 use crate::schema::{self, auth, meta};
 use crate::user::{ROOT, has_root_role};
+use crate::version::Version;
 use rekindle_bolt::salvage::{Page, Pages};
 use rekindle_bolt::{BulkError, BulkWriter, Layout, ReadAt};
 use std::cmp::Reverse;
@@ -324,19 +326,27 @@ impl Buckets {
         pairs.map(|(key, value)| (key.as_slice(), value.as_slice()))
     }
 
-    /// The alarms and the authentication that a replay starts from.
-    pub(super) fn access(&self) -> Access {
-        let root = self.content(schema::AUTH_USERS).and_then(|users| users.get(ROOT));
+    /// The alarms and the authentication that a replay starts from. They include the entries up to
+    /// the index `as_of`.
+    pub(super) fn access(&self, as_of: u64) -> Access {
+        let certain = |name: &[u8]| {
+            self.content(name).filter(|_| self.is_certain(name)).map(|own| own.pairs.clone())
+        };
+        let version =
+            self.content(schema::CLUSTER).and_then(|own| own.get(schema::cluster::VERSION));
+        let version = version.and_then(|text| Version::parse(&String::from_utf8_lossy(text)));
         // A fill source may already have the switches that are in the WAL.
         let origin = self.buckets.get(schema::AUTH).and_then(|bucket| bucket.origin);
-        let is_certain = matches!(self.auth, AuthOutcome::Off | AuthOutcome::On)
-            && self.is_certain(schema::AUTH_USERS)
-            && origin == Some(Origin::Tree);
+        let is_certain =
+            matches!(self.auth, AuthOutcome::Off | AuthOutcome::On) && origin == Some(Origin::Tree);
         Access {
             has_alarm: self.get(schema::ALARM).next().is_some(),
             is_auth_on: self.auth != AuthOutcome::Off,
             auth_revision: self.auth_state().0.unwrap_or_default(),
-            has_root: is_certain.then(|| root.is_some_and(has_root_role)),
+            users: certain(schema::AUTH_USERS).filter(|_| is_certain),
+            roles: certain(schema::AUTH_ROLES),
+            as_of,
+            line: version.map(Version::line),
         }
     }
 
@@ -344,9 +354,8 @@ impl Buckets {
     pub(super) fn apply(&mut self, change: Change) {
         change.apply(self.pairs_mut(change.bucket()));
         match change {
-            Change::Granted(_) | Change::Revoked(_) => {}
             Change::Compacted(revision) => self.scheduled_compaction = Revision::new(revision),
-            Change::Auth { is_on, .. } => {
+            Change::Auth(is_on) => {
                 let is_complete = AUTH_BUCKETS.iter().all(|name| self.is_certain(name));
                 self.auth = match (is_on, is_complete) {
                     (true, true) => AuthOutcome::On,
@@ -354,6 +363,7 @@ impl Buckets {
                     (false, _) => AuthOutcome::Off,
                 };
             }
+            _ => {}
         }
     }
 

@@ -9,13 +9,16 @@ use super::report::WalReport;
 use crate::ids::RaftIndex;
 use crate::kv::KeyValue;
 use crate::membership::Member;
-use crate::replay::Wal;
+use crate::replay::access::Access;
+use crate::replay::change::Change;
 use crate::replay::entries::Log;
 use crate::replay::keyspace::{Keyspace, Record};
-use crate::replay::replayer::{Access, Change, Leases, Replayer};
+use crate::replay::replayer::{Leases, Replayer};
 use crate::replay::request::{KeySet, Kind, Op, Request, Switch};
 use crate::replay::transaction::{Conditions, execute};
+use crate::replay::{Undecided, Wal};
 use crate::schema;
+use crate::user::ROOT;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -121,7 +124,7 @@ impl Rules {
         Self {
             committed: wal.committed(consistent, &voters),
             consistent: consistent.0,
-            access: buckets.access(),
+            access: buckets.access(consistent.0),
             last_switch: 0,
         }
     }
@@ -131,11 +134,19 @@ impl Rules {
         request.index <= self.committed && request.index > self.last_switch
     }
 
+    /// Whether etcd permitted the request; `None` if [`Self::access`] does not show that.
+    fn is_permitted(&self, request: &Request<'_>) -> Option<bool> {
+        // After `consistent`, an entry in between may have changed the users and roles.
+        let is_known = !self.access.is_auth_on
+            || request.index <= self.consistent
+            || request.caller.user == ROOT;
+        let verdict = self.access.permits(request, &|_| Err(Undecided::Lease));
+        verdict.ok().filter(|_| is_known && self.covers(request))
+    }
+
     /// Whether no alarm, permission or missing lease can have stopped the request.
     fn admits(&self, request: &Request<'_>) -> bool {
-        self.covers(request)
-            && self.access.admit(request).is_ok()
-            && request.puts().all(|(.., lease)| lease == 0)
+        self.is_permitted(request) == Some(true) && request.puts().all(|(.., lease)| lease == 0)
     }
 
     fn must_run(&self, request: &Request<'_>) -> bool {
@@ -407,6 +418,9 @@ impl WalSalvage<'_> {
         let (end, mut draft) = (window.gap.end, Draft::new(&window.gap, window.start?.revision));
         self.keyspace.seek(draft.revision);
         for request in self.log.requests(self.usable(window)).filter(|r| r.records_max > 0) {
+            if self.rules.is_permitted(&request) == Some(false) {
+                continue;
+            }
             let conditions = Conditions {
                 revision: draft.revision,
                 readable_from: self.compact,
@@ -456,7 +470,7 @@ impl WalSalvage<'_> {
                 revision: draft.revision,
                 compact: input.compact,
                 leases,
-                access: self.rules.access,
+                access: self.rules.access.clone(),
             },
             are_leases_complete: input.buckets.are_leases_complete,
             entries: first..usable_end,
@@ -551,7 +565,8 @@ impl TailApplier<'_> {
             }
             Kind::Grant(_) => (is_next && self.replay(request)) || is_in_buckets,
             Kind::Revoke(id) if is_in_records => {
-                let is_revoked = self.replayer.access.admit(request).is_ok();
+                let is_revoked =
+                    self.replayer.access.permits(request, &|_| Err(Undecided::Lease)) == Ok(true);
                 self.replayer.leases.known.insert(id, is_revoked.then_some(false));
                 true
             }
@@ -562,18 +577,18 @@ impl TailApplier<'_> {
 
     /// Adds the effect of a request. Returns `false` if it is not certain.
     fn replay(&mut self, request: &Request<'_>) -> bool {
-        let Ok(effect) = self.replayer.apply(request) else { return false };
+        let Ok(mut effect) = self.replayer.apply(request) else { return false };
         if request.records_max > 0 && !self.draft.joins(&effect.records, self.evidence) {
             return false;
         }
         let is_saved = request.index <= self.rules.consistent && self.are_leases_complete;
-        let change = effect.change.filter(|change| match change {
+        effect.changes.retain(|change| match change {
             // After a loss, older key versions help to repair the data.
             Change::Compacted(_) => !self.replayer.keyspace.has_loss(),
             _ => !is_saved,
         });
-        self.draft.applied += u64::from(change.is_some() && effect.records.is_empty());
-        self.changes.extend(change);
+        self.draft.applied += u64::from(!effect.changes.is_empty() && effect.records.is_empty());
+        self.changes.extend(effect.changes);
         self.draft.add(effect.records);
         true
     }

@@ -3,6 +3,7 @@
 use crate::harness::{done, exits, rekindle};
 use crate::recovery::harness::member;
 use crate::recovery::scene::Scene;
+use crate::restore::booted::write_undecidable_entry;
 use crate::restore::command::database;
 use rekindle_testkit::content::program;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
@@ -100,7 +101,7 @@ fn an_entry_that_only_etcd_can_apply_needs_etcd_or_consent() {
     let host = scene.hosts.host(0);
     let older = current_database(&scene, host);
     scene.fill(0, 3);
-    scene.hosts.etcdctl(&["role", "add", "reader"]);
+    write_undecidable_entry(&host.client_url);
     scene.fill(3, 5);
     cut_power(host);
     fs::write(database(&host.data_dir), older).unwrap();
@@ -111,7 +112,7 @@ fn an_entry_that_only_etcd_can_apply_needs_etcd_or_consent() {
 
     for source in ["--from=m0", &copy] {
         let refused = exits(4, scene.recover(&[source])).all();
-        assert!(refused.contains("is a change of users or roles"), "{refused}");
+        assert!(refused.contains("reads a past revision"), "{refused}");
         assert!(
             refused.contains("--allow-wal-loss") && !refused.contains("stopped etcd"),
             "{refused}"
@@ -122,7 +123,6 @@ fn an_entry_that_only_etcd_can_apply_needs_etcd_or_consent() {
     let text = exits(0, scene.recover(&[&copy, "--allow-healthy-cluster", &etcd_flag()])).all();
     assert!(text.contains("will apply the WAL to a copy"), "{text}");
     scene.has(5);
-    assert_eq!(scene.hosts.etcdctl(&["role", "list"]).trim(), "reader");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_replay_by_etcd_must_reach_the_end_of_the_wal() {
         let scene = Scene::of(hosts.start(), None);
         let host = scene.hosts.host(0);
         let older = current_database(&scene, host);
-        scene.hosts.etcdctl(&["role", "add", "reader"]);
+        write_undecidable_entry(&host.client_url);
         scene.fill(0, 5);
         // The last entry changes no key.
         scene.hosts.etcdctl(&["lease", "grant", "600"]);
@@ -151,7 +151,7 @@ fn a_replay_by_etcd_must_reach_the_end_of_the_wal() {
 
 /// The voter is lost, and the learner has the last write only in its WAL. `before` precedes that write.
 /// Returns the output of the recovery.
-fn recover_from_learner(before: &[&str], flags: &[&str]) -> String {
+fn recover_from_learner(before: impl FnOnce(&Host), flags: &[&str]) -> String {
     let scene = uncommitting(2);
     let (voter, learner) = (scene.hosts.host(0), scene.hosts.host(1));
     scene.hosts.move_leader(0);
@@ -170,7 +170,7 @@ fn recover_from_learner(before: &[&str], flags: &[&str]) -> String {
     };
     write("first");
     let older = current_database(&scene, learner);
-    ask(voter, before).unwrap();
+    before(voter);
     write("last");
     cut_power(learner);
     fs::write(database(&learner.data_dir), older).unwrap();
@@ -192,12 +192,14 @@ fn recover_from_learner(before: &[&str], flags: &[&str]) -> String {
 
 #[test]
 fn a_learner_is_a_source() {
-    let text = recover_from_learner(&["lease", "grant", "3600"], &[]);
+    let text =
+        recover_from_learner(|voter| drop(ask(voter, &["lease", "grant", "3600"]).unwrap()), &[]);
     assert!(text.contains(" will be applied"), "{text}");
 }
 
 #[test]
 fn etcd_applies_the_wal_of_a_learner() {
-    let text = recover_from_learner(&["role", "add", "reader"], &[&etcd_flag()]);
+    let text =
+        recover_from_learner(|voter| write_undecidable_entry(&voter.client_url), &[&etcd_flag()]);
     assert!(text.contains("will apply the WAL to a copy"), "{text}");
 }

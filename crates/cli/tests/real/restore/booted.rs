@@ -3,7 +3,8 @@
 use crate::restore::command::{BUMP, database};
 use crate::restore::sources::{DELETED, KEYS, LEASED, READER, Source, revision_of};
 use rekindle_client::{
-    Client, Config, Credentials, Error, Event, EventType, Keys, WatchMessage, WatchRequest,
+    Client, Config, Credentials, Error, Event, EventType, Keys, Op, Range, Txn, WatchMessage,
+    WatchRequest,
 };
 use rekindle_testkit::etcd::{Cluster, Member, ROOT_PASSWORD, ROOT_USER, Sites, etcdutl};
 use rekindle_testkit::{Version, oracle};
@@ -193,4 +194,14 @@ pub fn current_database(cluster: &Cluster) -> Vec<u8> {
     let mut bytes = std::fs::read(path).unwrap();
     bytes.truncate(bytes.len() - rekindle_etcd::digest::DIGEST_BYTES);
     bytes
+}
+
+/// Adds an entry to the WAL whose outcome only etcd knows: a transaction that reads a future
+/// revision. It changes no key.
+pub fn write_undecidable_entry(endpoint: &str) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let client = Client::new(Config::new([endpoint])).unwrap();
+    let read = Op::Range(Range::new(Keys::one("absent")).at_revision(i64::MAX));
+    let txn = Txn::new().then(read).then(Op::Delete(Keys::one("absent")));
+    runtime.block_on(client.txn(txn)).unwrap_err();
 }

@@ -4,7 +4,7 @@
 //! are valid. bbolt's own checker inspects each database first.
 
 mod archives;
-mod booted;
+pub mod booted;
 pub(crate) mod command;
 mod deployments;
 mod directories;

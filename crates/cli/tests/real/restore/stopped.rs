@@ -1,7 +1,7 @@
 //! A stopped member's data directory as a source, and a database copied out of one.
 
 use crate::harness::{done, failed};
-use crate::restore::booted::{current_database, keys};
+use crate::restore::booted::{current_database, hashes, keys, write_undecidable_entry};
 use crate::restore::command::{BUMP, database, restore_alone};
 use crate::restore::listing::listing;
 use rekindle_testkit::Version;
@@ -40,14 +40,13 @@ fn applies_the_wal_and_warns_of_the_rest() {
     for value in ["1", "2", "3"] {
         source.etcdctl(["put", "a", value]);
     }
-    source.etcdctl(["role", "add", "reader"]);
+    write_undecidable_entry(source.member(0).client_url());
     source.etcdctl(["put", "a", "4"]);
     source.member(0).kill();
     std::fs::write(database(source.member(0).data_dir()), older).unwrap();
     let before = listing(source.member(0).data_dir());
     let (plan, cluster) = restored(source.member(0).data_dir(), &[]);
-    for part in
-        ["will be applied to the database", "is a change of users or roles", "the WAL will be lost"]
+    for part in ["will be applied to the database", "reads a past revision", "the WAL will be lost"]
     {
         assert!(plan.contains(part), "{part} in {plan}");
     }
@@ -56,6 +55,41 @@ fn applies_the_wal_and_warns_of_the_rest() {
     // As the warning advises, the source's own etcd applies the rest at startup.
     source.member(0).start();
     assert_eq!(source.etcdctl(["get", "a", "--print-value-only"]), "4\n");
+}
+
+/// Logins, denied writes and changes of users do not hide the writes after them.
+#[test]
+fn the_writes_of_ordinary_users_are_restored_and_exported() {
+    let mut source = Cluster::with(Version::LATEST).flag("--bcrypt-cost=4").start();
+    let older = current_database(&source);
+    source.etcdctl(["user", "add", "app:a"]);
+    source.etcdctl(["role", "add", "app"]);
+    source.etcdctl(["role", "grant-permission", "app", "--prefix", "readwrite", "/app/"]);
+    source.etcdctl(["user", "grant-role", "app", "app"]);
+    source.enable_auth();
+    let put = |key: &str| {
+        let mut command = source.etcdctl_command();
+        command.args(["--user=app:a", "put", key, "v"]).output().unwrap().status.success()
+    };
+    assert!(put("/app/1") && !put("/other") && put("/app/2"));
+    source.etcdctl(["role", "revoke-permission", "app", "--prefix", "/app/"]);
+    assert!(!put("/app/3"));
+    source.etcdctl(["put", "/root", "v"]);
+    let wanted = hashes(&source, 4);
+    source.member(0).kill();
+    let data = source.member(0).data_dir();
+    std::fs::write(database(data), older).unwrap();
+
+    let exports = tempfile::tempdir().unwrap();
+    let export = exports.path().join("export.db");
+    done(["archive", "export", data.to_str().unwrap(), export.to_str().unwrap()]);
+    for path in [data, &export] {
+        let sites = Sites::new(Members(1));
+        done(restore_alone(path, &sites, &["--bump-revision=0"]));
+        let cluster = Cluster::with(Version::LATEST).on(sites).auth_is_on().start();
+        assert_eq!(hashes(&cluster, 4), wanted);
+        assert!(!cluster.etcdctl(["role", "get", "app"]).contains("/app/"));
+    }
 }
 
 #[test]

@@ -257,7 +257,7 @@ fn an_index_jump_ends_the_tail() {
 }
 
 #[test]
-fn with_authentication_only_root_is_certain() {
+fn without_the_users_only_root_is_certain() {
     let by = |user, request| [request, field(100, field(2, user))].concat();
     let mut case = Case::after_intact(&[by("root", put("b", "1")), by("app", put("c", "1"))]);
     case.buckets.auth = AuthOutcome::On;

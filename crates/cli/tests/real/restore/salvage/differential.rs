@@ -1,19 +1,21 @@
 //! Compares the replay of a WAL with etcd: an older database plus the WAL of a random workload must
-//! give the HashKV, the leases and the authentication of the server that ran the workload. Both
+//! give the HashKV, the leases, the users and the roles of the server that ran the workload. Both
 //! `salvage` and `restore` are compared.
 
 use super::database::{Database, read_buckets};
 use super::oracle::{Case, Form, Restorer};
-use super::workload::{Original, Random};
+use super::workload::{Original, Random, Writer};
 use crate::harness::done;
 use crate::restore::booted::{current_database, hashes};
 use crate::restore::command::{KEEP_REVISION, database, only, restore_alone};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rekindle_etcd::digest::DIGEST_BYTES;
 use rekindle_etcd::{Revision, schema};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER, Sites};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -23,6 +25,11 @@ const KEYS: usize = 12;
 const VALUES: usize = 3;
 const LEASES: usize = 4;
 const REQUESTS_PER_ROUND: usize = 200;
+/// The users and roles that the workload creates, changes and deletes.
+const USERS: [&str; 3] = ["ann", "bob", "eve"];
+const ROLES: [&str; 3] = ["a", "b", "c"];
+/// A user who may read and write all keys, without the root role.
+const WRITER: &str = "writer";
 
 /// Sends random requests through etcd's JSON gateway, which accepts every form of request.
 struct Workload {
@@ -32,13 +39,20 @@ struct Workload {
     /// Whether puts may keep the value or the lease. etcd panics if the same transaction has deleted
     /// the key, and does not refuse that if the range has no end. Such requests have no such range.
     may_keep: bool,
+    version: Version,
+    /// The user who sends the requests; `None` while authentication is off.
+    user: Option<&'static str>,
+    /// The last token of each user. Every change of users or roles makes it outdated.
+    tokens: BTreeMap<&'static str, String>,
 }
 
 impl Workload {
     /// Sends a request. etcd may refuse it, before or after it is written to the WAL.
-    fn send(&mut self, path: &str, request: &Value) {
+    fn send(&mut self, path: &str, request: &Value) -> Value {
         let body = request.to_string();
-        let head = format!("POST /v3/{path} HTTP/1.0\r\nHost: {}\r\n", self.address);
+        let token = self.user.and_then(|user| self.tokens.get(user));
+        let token = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
+        let head = format!("POST /v3/{path} HTTP/1.0\r\nHost: {}\r\n{token}", self.address);
         let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
         let mut stream = TcpStream::connect(&self.address).unwrap();
         stream.write_all(request.as_bytes()).unwrap();
@@ -49,6 +63,74 @@ impl Workload {
         if let Some(revision) = body["header"]["revision"].as_str() {
             self.revision = revision.parse().unwrap();
         }
+        body
+    }
+
+    /// Continues as `user`, with a new token if that user exists.
+    fn log_in(&mut self, user: &'static str) {
+        self.user = None;
+        let answer =
+            self.send("auth/authenticate", &json!({"name": user, "password": ROOT_PASSWORD}));
+        self.tokens.extend(answer["token"].as_str().map(|token| (user, token.to_owned())));
+        self.user = Some(user);
+    }
+
+    /// Whether the user may lack permissions that only some patch releases check in a transaction.
+    fn depends_on_release(&self) -> bool {
+        self.version != Version::V3_7 && self.user.is_some_and(|user| user != WRITER)
+    }
+
+    /// Changes a user or a role. Most changes grant access, so that many writes succeed.
+    fn administer(&mut self) {
+        let (name, role) = (self.random.pick(&USERS), self.random.pick(&ROLES));
+        let first = self.random.within(0..KEYS);
+        let end = match self.random.within(0..4) {
+            0 => Vec::new(),
+            1 => vec![0],
+            more => format!("{:02}", first + 2 * more).into_bytes(),
+        };
+        let (key, end) = (STANDARD.encode(format!("{first:02}")), STANDARD.encode(end));
+        let kind = self.random.pick(&["READ", "WRITE", "READWRITE", "READWRITE"]);
+        let (path, request) = match self.random.within(0..24) {
+            0..3 => ("user/add", json!({"name": name, "password": ROOT_PASSWORD})),
+            3 => ("user/delete", json!({"name": self.random.pick(&[name, ROOT_USER])})),
+            4 => ("user/changepw", json!({"name": name, "password": ROOT_PASSWORD})),
+            5..10 => ("user/grant", json!({"user": name, "role": role})),
+            10 => ("user/revoke", json!({"name": name, "role": role})),
+            11..13 => ("role/add", json!({"name": role})),
+            13 => ("role/delete", json!({"role": role})),
+            14..16 => {
+                let held = self.send("auth/role/get", &json!({"role": role}))["perm"][0].take();
+                (
+                    "role/revoke",
+                    json!({"role": role, "key": held["key"], "range_end": held["range_end"]}),
+                )
+            }
+            _ => {
+                let permission = json!({"permType": kind, "key": key, "range_end": end});
+                ("role/grant", json!({"name": role, "perm": permission}))
+            }
+        };
+        self.send(&format!("auth/{path}"), &request);
+    }
+
+    /// Sends the requests of several users, some with outdated tokens, between changes of their rights.
+    fn round_of_users(&mut self) {
+        for _ in 0..REQUESTS_PER_ROUND / 5 {
+            // An ordinary user's change is refused.
+            let administrator = self.random.pick(&[ROOT_USER, ROOT_USER, ROOT_USER, WRITER]);
+            self.log_in(administrator);
+            self.administer();
+            for _ in 0..2 {
+                let user = self.random.pick(&[USERS[0], USERS[1], USERS[2], WRITER]);
+                self.user = Some(user);
+                if self.random.within(0..6) > 0 {
+                    self.log_in(user);
+                }
+                (0..3).for_each(|_| self.step());
+            }
+        }
+        self.user = None;
     }
 
     fn name(&mut self, count: usize) -> String {
@@ -62,7 +144,11 @@ impl Workload {
             1..3 => self.name(KEYS),
             _ => String::new(),
         };
-        json!({"key": self.name(KEYS), "range_end": end})
+        let key = self.name(KEYS);
+        // Whether etcd permits a range that ends before its start depends on the shape of a tree.
+        let is_reversed = |end: &[u8]| end.len() > 1 && *end < *STANDARD.decode(&key).unwrap();
+        let is_dropped = self.user.is_some() && is_reversed(&STANDARD.decode(&end).unwrap());
+        json!({"key": key, "range_end": if is_dropped { "" } else { &end }})
     }
 
     fn put(&mut self) -> Value {
@@ -74,6 +160,13 @@ impl Workload {
             2..5 => json!({"key": key, "value": value, "lease": lease}),
             _ => json!({"key": key, "value": value}),
         }
+    }
+
+    /// Sometimes asks for the previous values, which needs the permission to read.
+    fn with_previous(&mut self, request: fn(&mut Self) -> Value) -> Value {
+        let mut request = request(self);
+        request["prev_kv"] = json!(self.random.within(0..4) == 0);
+        request
     }
 
     fn compare(&mut self) -> Value {
@@ -97,9 +190,10 @@ impl Workload {
         let count = self.random.within(0..4);
         let op = |_| match self.random.within(0..8) {
             0 => json!({"request_range": self.keys()}),
-            1 => json!({"request_delete_range": self.keys()}),
+            1 => json!({"request_delete_range": self.with_previous(Self::keys)}),
+            _ if self.depends_on_release() => json!({"request_put": {"key": self.name(KEYS)}}),
             2 if depth < 2 => json!({"request_txn": self.txn(depth + 1)}),
-            _ => json!({"request_put": self.put()}),
+            _ => json!({"request_put": self.with_previous(Self::put)}),
         };
         (0..count).map(op).collect()
     }
@@ -109,26 +203,36 @@ impl Workload {
         json!({"compare": compares, "success": self.branch(depth), "failure": self.branch(depth)})
     }
 
+    fn step(&mut self) {
+        let lease = self.random.within(1..LEASES + 1);
+        self.may_keep = self.random.pick(&[true, false]);
+        let (path, request) = match self.random.within(0..30) {
+            0..3 => ("lease/grant", json!({"ID": lease, "TTL": 36_000 + self.revision})),
+            3..5 => ("lease/revoke", json!({"ID": lease})),
+            5 => {
+                // The revision may be compacted already, or in the future.
+                let revision = (self.revision + 3).saturating_sub(self.random.within(0..40));
+                ("kv/compaction", json!({"revision": revision.max(1), "physical": true}))
+            }
+            6..8 => ("kv/deleterange", self.with_previous(Self::keys)),
+            8..14 => ("kv/put", self.with_previous(Self::put)),
+            _ => ("kv/txn", self.txn(0)),
+        };
+        self.send(path, &request);
+    }
+
     fn round(&mut self) {
-        for _ in 0..REQUESTS_PER_ROUND {
-            let lease = self.random.within(1..LEASES + 1);
-            self.may_keep = self.random.pick(&[true, false]);
-            let (path, request) = match self.random.within(0..30) {
-                0..3 => ("lease/grant", json!({"ID": lease, "TTL": 36_000 + self.revision})),
-                3..5 => ("lease/revoke", json!({"ID": lease})),
-                5 => {
-                    // The revision may be compacted already, or in the future.
-                    let revision = (self.revision + 3).saturating_sub(self.random.within(0..40));
-                    ("kv/compaction", json!({"revision": revision.max(1), "physical": true}))
-                }
-                6..8 => ("kv/deleterange", self.keys()),
-                8..14 => ("kv/put", self.put()),
-                _ => ("kv/txn", self.txn(0)),
-            };
-            self.send(path, &request);
-        }
+        (0..REQUESTS_PER_ROUND).for_each(|_| self.step());
         // At the compact revision itself, etcd's versions report different hashes.
         self.send("kv/put", &json!({"key": STANDARD.encode("last")}));
+    }
+}
+
+/// A value of `authUsers`. In etcd 3.4 each member hashes a password with its own salt, which is cut out.
+fn without_salt(version: Version, user: &[u8]) -> Vec<u8> {
+    match user.windows(7).position(|part| part == b"$2a$04$") {
+        Some(at) if version == Version::V3_4 => [&user[..at], &user[at + 60..]].concat(),
+        _ => user.to_vec(),
     }
 }
 
@@ -139,18 +243,45 @@ fn check_version(version: Version) {
 }
 
 fn check_seed(version: Version, seed: u64) {
-    let cluster = Cluster::with(version).flag("--bcrypt-cost=4").start();
+    let directory = tempfile::tempdir().unwrap();
+    let [key, snapshot] = ["key", "snapshot"].map(|name| directory.path().join(name));
+    fs::write(&key, "signs the tokens").unwrap();
+    // Unlike a simple token, a JWT keeps the auth revision of its login.
+    let tokens = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
+    let (cluster, _) =
+        Writer::start(Cluster::with(version).flag("--bcrypt-cost=4").flag(tokens), seed);
     let root = format!("{ROOT_USER}:{ROOT_PASSWORD}");
-    cluster.etcdctl(["user", "add", &root]);
-    cluster.etcdctl(["user", "grant-role", ROOT_USER, "root"]);
     let address = cluster.member(0).client_address();
-    let mut workload = Workload { address, random: Random(seed), revision: 1, may_keep: false };
+    let mut workload = Workload {
+        address,
+        random: Random(seed),
+        revision: 1,
+        may_keep: false,
+        version,
+        user: None,
+        tokens: BTreeMap::new(),
+    };
     let mut older = Vec::new();
-    for _ in 0..3 {
+    for _ in 0..2 {
         older.push(current_database(&cluster));
         workload.round();
     }
+    for (name, role) in USERS.into_iter().zip(ROLES).chain([(WRITER, WRITER)]) {
+        workload.send("auth/user/add", &json!({"name": name, "password": ROOT_PASSWORD}));
+        workload.send("auth/role/add", &json!({"name": role}));
+        workload.send("auth/user/grant", &json!({"user": name, "role": role}));
+    }
+    cluster.etcdctl(["role", "grant-permission", WRITER, "--from-key", "readwrite", "0"]);
+    (0..20).for_each(|_| workload.administer());
+    workload.send("auth/user/add", &json!({"name": ROOT_USER, "password": ROOT_PASSWORD}));
+    cluster.etcdctl(["user", "grant-role", ROOT_USER, "root"]);
     cluster.etcdctl(["auth", "enable"]);
+    cluster.etcdctl(["--user", &root, "snapshot", "save", snapshot.to_str().unwrap()]);
+    let saved = fs::read(&snapshot).unwrap();
+    older.push(saved[..saved.len() - DIGEST_BYTES].to_vec());
+    let before = workload.revision;
+    workload.round_of_users();
+    assert!(workload.revision > before + 20, "most requests of the users were refused");
     cluster.etcdctl(["--user", &root, "put", "protected", "by root"]);
     cluster.etcdctl(["--user", &root, "auth", "disable"]);
     workload.round();
@@ -164,9 +295,14 @@ fn check_seed(version: Version, seed: u64) {
         assert_eq!(compact_revision, served.compact_revision);
         assert_eq!(u64::from(output.hash.hash), served.hash);
         let [found, truth] = [output, &original.db].map(|db| read_buckets(&db.bytes));
-        for name in [schema::LEASE, schema::AUTH] {
+        for name in [schema::LEASE, schema::AUTH, schema::AUTH_ROLES] {
             assert_eq!(found[name], truth[name], "{}", name.escape_ascii());
         }
+        let [found, truth] = [found, truth].map(|buckets| {
+            let users = buckets[schema::AUTH_USERS].iter();
+            users.map(|(_, user)| without_salt(version, user)).collect::<Vec<_>>()
+        });
+        assert_eq!(found, truth);
     };
     for (round, bytes) in older.into_iter().enumerate() {
         let description = format!("seed {seed}, database before round {round}");
@@ -188,6 +324,8 @@ fn check_seed(version: Version, seed: u64) {
         let restored = Cluster::with(version).on(sites).start();
         assert_eq!(hashes(&restored, workload.revision as i64), [served]);
         restored.etcdctl(["put", "written", "after the replay"]);
+        restored.etcdctl(["auth", "enable"]);
+        restored.etcdctl(["--user", &format!("{WRITER}:{ROOT_PASSWORD}"), "put", "by", "a user"]);
     }
 }
 
