@@ -1,22 +1,26 @@
-//! Selects and extracts one database from a tar or zip file, which may contain several.
+//! Selects and extracts one database from a tar or zip file, which may contain several. Entries that
+//! are compressed, or are tar or zip files themselves, are searched too.
 
-use crate::packing::{UnpackError, copy_snapshot, peek};
+use crate::packing::{
+    Codec, MAX_LAYERS, MAX_UNPACKED_BYTES, OuterFormat, UnpackError, copy_snapshot, peek,
+};
 use rekindle_etcd::digest::has_digest;
-use rekindle_etcd::header::{has_magic, is_age_file};
+use rekindle_etcd::header::has_magic;
 use std::io::{self, BufReader, Read, Seek, Write};
 
-/// The first bytes of gzip, zstd, zip, xz and bzip2 files.
-const PACKED_MAGICS: [&[u8]; 5] =
-    [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PK\x03\x04", b"\xfd7zXZ", b"BZh"];
+/// Size limit of a zip file inside a bundle, in bytes. It is read into memory, because its list of
+/// entries is at its end.
+const NESTED_ZIP_BYTES_MAX: u64 = 64 << 20;
 
 /// An entry of a bundle that begins like a bbolt database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Database {
-    /// The entry's path without a leading `./`. Unprintable bytes are escaped.
+    /// The entry's path without a leading `./`, after that of a nested tar or zip file that contains
+    /// it. Unprintable bytes are escaped.
     pub name: String,
     /// The size after decompression.
     pub bytes: u64,
-    /// The entry's position among all entries.
+    /// The entry's position among all databases.
     position: usize,
 }
 
@@ -36,8 +40,9 @@ pub struct BundleSelection {
     pub others: Vec<Database>,
     /// Whether the extracted database belongs to a data directory whose WAL is in the bundle, too.
     pub has_wal: bool,
-    /// The names of compressed or encrypted entries. They may contain snapshots, and are not opened.
-    pub packed_entries: Vec<String>,
+    /// The names of the encrypted entries, and of the packed ones that cannot be unpacked. They may
+    /// contain snapshots.
+    pub unopened: Vec<String>,
 }
 
 /// Why no database of a bundle was selected.
@@ -60,7 +65,9 @@ struct BundleContents {
     databases: Vec<Database>,
     /// The directories that contain `wal/*.wal`, each with a trailing slash or empty.
     wal_parents: Vec<String>,
-    packed_entries: Vec<String>,
+    unopened: Vec<String>,
+    /// Number of databases that were found, including replaced ones.
+    seen: usize,
     /// The position of the entry that is in the output, if it was copied completely.
     extracted: Option<usize>,
     /// The first read error.
@@ -70,13 +77,13 @@ struct BundleContents {
 /// Writes the database called `entry` in a tar to `out`. Without a name it is the only database, or
 /// else the only complete snapshot.
 pub(crate) fn from_tar(
-    input: impl Read,
+    mut input: impl Read,
     entry: Option<&str>,
     out: &mut (impl Write + Seek),
     max_bytes: u64,
 ) -> Result<BundleSelection, UnpackError> {
     let mut scan = BundleScan::new(entry, out, max_bytes);
-    let result = scan.scan_tar(input);
+    let result = scan.scan_tar(&mut input, "", 0);
     scan.finish(result)
 }
 
@@ -88,7 +95,7 @@ pub(crate) fn from_zip(
     max_bytes: u64,
 ) -> Result<BundleSelection, UnpackError> {
     let mut scan = BundleScan::new(entry, out, max_bytes);
-    let result = scan.scan_zip(BufReader::new(input));
+    let result = scan.scan_zip(BufReader::new(input), "", 0);
     scan.finish(result)
 }
 
@@ -147,26 +154,36 @@ impl<'a, W: Write + Seek> BundleScan<'a, W> {
             extracted: used,
             others: contents.databases,
             has_wal,
-            packed_entries: contents.packed_entries,
+            unopened: contents.unopened,
         })
     }
 
-    /// Whether `found` would be selected if the bundle ended with it.
-    fn is_wanted(&self, found: &Database) -> bool {
+    /// Whether a database would be selected if the bundle ended with it. `bytes` is unknown for a
+    /// compressed one, which is taken for a snapshot.
+    fn is_wanted(&self, name: &str, bytes: Option<u64>) -> bool {
         let earlier = &self.contents.databases;
         match self.entry {
-            Some(name) => name == found.name,
-            None if found.is_snapshot() => !earlier.iter().any(Database::is_snapshot),
+            Some(wanted) => wanted == name,
+            None if bytes.is_none_or(has_digest) => !earlier.iter().any(Database::is_snapshot),
             None => earlier.is_empty(),
         }
     }
 
-    fn scan_zip(&mut self, input: impl Read + Seek) -> Result<(), UnpackError> {
+    /// Visits the entries of a zip file that is inside `layers` packed entries.
+    fn scan_zip(
+        &mut self,
+        input: impl Read + Seek,
+        prefix: &str,
+        layers: usize,
+    ) -> Result<(), UnpackError> {
         let damaged = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let mut archive = zip::ZipArchive::new(input).map_err(damaged)?;
         for position in 0..archive.len() {
             let result = match archive.by_index(position) {
-                Ok(file) => self.visit(position, printable(file.name_raw()), file.size(), file),
+                Ok(mut file) => {
+                    let name = format!("{prefix}{}", printable(file.name_raw()));
+                    self.visit(&name, Some(file.size()), &mut file, layers)
+                }
                 Err(error) => Err(damaged(error).into()),
             };
             // Entries of a zip file are independent, so the later ones may still be readable.
@@ -175,62 +192,134 @@ impl<'a, W: Write + Seek> BundleScan<'a, W> {
         Ok(())
     }
 
-    fn scan_tar(&mut self, input: impl Read) -> Result<(), UnpackError> {
-        for (position, file) in tar::Archive::new(input).entries()?.enumerate() {
-            let file = file?;
-            let path = file.path_bytes();
-            let is_velero =
-                path.starts_with(b"metadata/version") || path.starts_with(b"resources/");
-            if is_velero && self.contents.databases.is_empty() {
+    /// Like [`Self::scan_zip`], for a tar.
+    fn scan_tar(
+        &mut self,
+        input: &mut dyn Read,
+        prefix: &str,
+        layers: usize,
+    ) -> Result<(), UnpackError> {
+        for file in tar::Archive::new(input).entries()? {
+            let mut file = file?;
+            let name = format!("{prefix}{}", printable(&file.path_bytes()));
+            let is_velero = [&b"metadata/version"[..], b"resources/"]
+                .iter()
+                .any(|start| file.path_bytes().starts_with(start));
+            if is_velero && layers == 0 && self.contents.databases.is_empty() {
                 return Err(UnpackError::Unsupported {
                     what: "a Velero backup, which contains Kubernetes objects as JSON and no etcd \
                            database",
                     remedy: "restore this backup with Velero",
                 });
             }
-            let name = printable(&path);
-            self.visit(position, name, file.size(), file)?;
+            self.visit(&name, Some(file.size()), &mut file, layers)?;
         }
         Ok(())
     }
 
+    /// Looks for databases in an entry. Its size `bytes` is unknown once it has been decompressed.
     fn visit(
         &mut self,
-        position: usize,
-        name: String,
-        bytes: u64,
-        mut content: impl Read,
+        name: &str,
+        bytes: Option<u64>,
+        mut content: &mut dyn Read,
+        layers: usize,
     ) -> Result<(), UnpackError> {
         if let Some((parent, _)) = name.rsplit_once("wal/").filter(|_| name.ends_with(".wal")) {
             self.contents.wal_parents.push(parent.to_owned());
         }
         let head = peek(&mut content)?;
-        if !has_magic(&head) {
-            if is_age_file(&head) || PACKED_MAGICS.iter().any(|magic| head.starts_with(magic)) {
-                self.contents.packed_entries.push(name);
+        let mut whole = head.as_slice().chain(content);
+        if has_magic(&head) {
+            let copied = self.copy_database(name, bytes, &mut whole);
+            // The entries after a corrupt compressed one are still readable.
+            return if bytes.is_none() { self.record_read_error(copied) } else { copied };
+        }
+        let opened = match OuterFormat::detect(&head) {
+            Ok(None) => return Ok(()),
+            Ok(Some(format)) if layers < MAX_LAYERS => {
+                self.open(name, format, &mut whole, layers + 1)
             }
-            return Ok(());
+            _ => Ok(false),
+        };
+        match opened {
+            Ok(true) => {}
+            Err(UnpackError::Io(error)) if error.kind() == io::ErrorKind::StorageFull => {
+                return Err(error.into());
+            }
+            Err(error @ UnpackError::TooLarge { .. }) => return Err(error),
+            // The two bytes that mark zlib also begin other files.
+            Err(_)
+                if matches!(
+                    OuterFormat::detect(&head),
+                    Ok(Some(OuterFormat::Stream(Codec::Zlib)))
+                ) => {}
+            Ok(false) | Err(_) => self.contents.unopened.push(name.to_owned()),
         }
-        let found = Database { name, bytes, position };
+        Ok(())
+    }
+
+    /// Visits the content of a packed entry. Returns `false` if it is too large for that.
+    fn open(
+        &mut self,
+        name: &str,
+        format: OuterFormat,
+        content: &mut dyn Read,
+        layers: usize,
+    ) -> Result<bool, UnpackError> {
+        let prefix = format!("{name}/");
+        match format {
+            OuterFormat::Stream(codec) => {
+                self.visit(name, None, &mut codec.decompress(BufReader::new(content))?, layers)?;
+            }
+            OuterFormat::Tar => self.scan_tar(content, &prefix, layers)?,
+            OuterFormat::Zip => {
+                let mut zip = Vec::new();
+                if content.take(NESTED_ZIP_BYTES_MAX).read_to_end(&mut zip)? as u64
+                    == NESTED_ZIP_BYTES_MAX
+                {
+                    return Ok(false);
+                }
+                self.scan_zip(io::Cursor::new(zip), &prefix, layers)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Lists a database, and writes it to the output if it is wanted.
+    fn copy_database(
+        &mut self,
+        name: &str,
+        bytes: Option<u64>,
+        content: &mut dyn Read,
+    ) -> Result<(), UnpackError> {
         // As with tar itself, an appended entry replaces an earlier one with the same name.
-        self.contents.databases.retain(|earlier| earlier.name != found.name);
-        let is_wanted = self.is_wanted(&found) && bytes <= self.max_bytes;
-        self.contents.databases.push(found.clone());
-        if !is_wanted {
-            return Ok(());
-        }
-        self.contents.extracted = None;
-        self.out.rewind()?;
-        match copy_snapshot(head.as_slice().chain(content), self.out, bytes) {
-            Ok(copied) if copied == bytes => self.contents.extracted = Some(position),
-            Ok(_) | Err(UnpackError::TooLarge { .. }) => {
+        self.contents.databases.retain(|earlier| earlier.name != name);
+        let is_wanted =
+            self.is_wanted(name, bytes) && bytes.is_none_or(|bytes| bytes <= self.max_bytes);
+        let position = self.contents.seen;
+        self.contents.seen += 1;
+        let copied = if is_wanted {
+            self.contents.extracted = None;
+            self.out.rewind()?;
+            copy_snapshot(content, self.out, bytes.unwrap_or(self.max_bytes))
+        } else {
+            bytes.map_or_else(|| copy_snapshot(content, &mut io::sink(), MAX_UNPACKED_BYTES), Ok)
+        };
+        let size = bytes.or(copied.as_ref().ok().copied()).unwrap_or(0);
+        self.contents.databases.push(Database { name: name.to_owned(), bytes: size, position });
+        match copied {
+            Ok(copied) if copied == size => {}
+            Ok(_) | Err(UnpackError::TooLarge { .. }) if bytes.is_some() => {
                 let what = format!(
-                    "size mismatch: {} should have {bytes} bytes, but has a different size",
-                    found.name
+                    "size mismatch: {name} should have {size} bytes, but has a different size"
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what).into());
             }
-            Err(fault) => return Err(fault),
+            other => return other.map(drop),
+        }
+        if is_wanted {
+            self.contents.extracted = Some(position);
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ const SLACK_BYTES: u64 = 64 << 20;
 /// Memory limit of the xz decoder. `xz -9` needs 65 MiB.
 const XZ_MEMORY_BYTES: u64 = 256 << 20;
 /// Number of compression formats that may be nested.
-const MAX_LAYERS: usize = 4;
+pub(crate) const MAX_LAYERS: usize = 4;
 /// Bytes that are read after the end of a tar, so that the writer of a pipe can finish its padding.
 const TAR_PADDING_BYTES: u64 = 1 << 20;
 
@@ -56,10 +56,7 @@ impl Codec {
     ///
     /// # Errors
     /// Fails if the decoder cannot be allocated.
-    pub fn decompress<'a>(
-        self,
-        input: impl BufRead + Send + 'a,
-    ) -> io::Result<Box<dyn Read + Send + 'a>> {
+    pub fn decompress<'a>(self, input: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
         Ok(match self {
             Self::Plain => Box::new(input),
             Self::Gzip => Box::new(MultiGzDecoder::new(input)),
@@ -222,7 +219,7 @@ pub fn unpack_stream<'a>(
     out: &mut (impl Write + Seek),
     most: u64,
 ) -> Result<Unpacked, UnpackError> {
-    let mut stream: Box<dyn Read + Send + 'a> = Box::new(input);
+    let mut stream: Box<dyn Read + 'a> = Box::new(input);
     let mut outermost = None;
     for _ in 0..=MAX_LAYERS {
         let head = peek(&mut stream)?;
@@ -256,14 +253,14 @@ fn from_bundle(packed: OuterFormat, selection: BundleSelection) -> Unpacked {
 
 /// The outer format of a file, as detected from its first bytes.
 #[derive(Clone, Copy)]
-enum OuterFormat {
+pub(crate) enum OuterFormat {
     Zip,
     Tar,
     Stream(Codec),
 }
 
 impl OuterFormat {
-    fn detect(head: &[u8]) -> Result<Option<Self>, UnpackError> {
+    pub(crate) fn detect(head: &[u8]) -> Result<Option<Self>, UnpackError> {
         if has_magic(head) {
             return Ok(None);
         }
@@ -473,7 +470,21 @@ mod tests {
             assert_eq!((found.has_wal, mark), (true, 1));
 
             let nested = bundle(&[("old.db", &old), ("new.db.gz", &gzip(&new))]);
-            assert_eq!(select_entry(&nested, None).unwrap().0.packed_entries, ["new.db.gz"]);
+            assert!(matches!(select_entry(&nested, None), Err(SelectError::Ambiguous)));
+            assert_eq!(select_entry(&nested, Some("new.db.gz")).unwrap().1, 3);
+            for pack in formats {
+                let inner = pack(&[("new.db", &new)]);
+                let nested =
+                    bundle(&[("db", &bare), ("logs.gz", &gzip(b"text")), ("inner", &inner)]);
+                let (found, mark) = select_entry(&nested, None).unwrap();
+                assert_eq!(
+                    (&*found.extracted.name, mark, found.unopened.len()),
+                    ("inner/new.db", 3, 0)
+                );
+            }
+            let sealed =
+                bundle(&[("old.db", &old), ("new.db.age", b"age-encryption.org/v1\n-> X25519 ")]);
+            assert_eq!(select_entry(&sealed, None).unwrap().0.unopened, ["new.db.age"]);
 
             let nightly = bundle(&[("old.db", &old), ("new.db", &new)]);
             assert!(matches!(select_entry(&nightly, None), Err(SelectError::Ambiguous)));

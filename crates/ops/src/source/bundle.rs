@@ -216,10 +216,10 @@ fn report_selection(context: &Context, selection: &BundleSelection, path: &Path,
             list_databases(path, &selection.others)
         ));
     }
-    if !was_named && !selection.packed_entries.is_empty() {
-        context.warn(format!("{bundle} also contains compressed or encrypted files, which were not opened and may hold a newer \
+    if !was_named && !selection.unopened.is_empty() {
+        context.warn(format!("{bundle} also contains encrypted or corrupt files, which were not opened and may hold a newer \
              snapshot: {}. To use one, unpack it first",
-            selection.packed_entries.join(", ")));
+            selection.unopened.join(", ")));
     }
     if selection.has_wal {
         context.warn(format!(

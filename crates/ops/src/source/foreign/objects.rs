@@ -86,7 +86,7 @@ impl Read for ChunkReader {
     }
 }
 
-fn open_object(store: &Store, object: &SnapshotName) -> Result<Box<dyn Read + Send>, Failure> {
+fn open_object(store: &Store, object: &SnapshotName) -> Result<Box<dyn Read>, Failure> {
     let reader = store.reader(&object.name)?;
     let pieces = BufReader::new(ChunkReader { reader, chunk: io::Cursor::default() });
     object
