@@ -1,10 +1,13 @@
 //! etcd's Auth API: users, roles, and enabling authentication.
 
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, EtcdFault};
 use crate::kv::Keys;
 use crate::proto::authpb::{Permission, permission};
 use crate::proto::etcdserverpb as pb;
+
+/// The user of a login that only asks whether authentication is enabled. It appears in etcd's log.
+const PROBE_USER: &str = "rekindle-checks-whether-auth-is-enabled";
 
 /// The authentication state of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +49,32 @@ impl Client {
         let pb::AuthStatusResponse { enabled, auth_revision, .. } =
             self.read(&pb::AUTH_STATUS, pb::AuthStatusRequest {}).await?;
         Ok(AuthStatus { enabled, auth_revision })
+    }
+
+    /// The authentication state of etcd 3.4, which has no call for it. `None` if no member serves its
+    /// metrics. `previous` is the last result.
+    ///
+    /// Whether authentication is enabled shows in the answer to a login, which etcd logs if it fails.
+    /// Disabling raises the revision, so there is at most one failed login for each revision.
+    pub async fn auth_status_from_metrics(
+        &self,
+        previous: Option<AuthStatus>,
+    ) -> Option<AuthStatus> {
+        let mut highest = None;
+        for member in self.members() {
+            highest = highest.max(member.auth_revision().await);
+        }
+        let enabled = AuthStatus { enabled: true, auth_revision: highest? };
+        if previous == Some(enabled) {
+            return previous;
+        }
+        let login =
+            pb::AuthenticateRequest { name: PROBE_USER.to_owned(), password: String::new() };
+        match self.without_login().read(&pb::AUTHENTICATE, login).await.err()?.etcd_fault()? {
+            EtcdFault::AuthFailed => Some(enabled),
+            EtcdFault::AuthNotEnabled => Some(AuthStatus { enabled: false, ..enabled }),
+            _ => None,
+        }
     }
 
     /// Enables authentication. Fails over as a write.

@@ -68,6 +68,15 @@ impl Member {
         parse_activity(&self.metrics().await?, member_id)
     }
 
+    /// The auth revision that the member has applied, from `/metrics`.
+    pub(crate) async fn auth_revision(&self) -> Option<u64> {
+        let metrics = self.metrics().await?;
+        let value =
+            metrics.lines().find_map(|line| line.strip_prefix("etcd_debugging_auth_revision "));
+        // Prometheus prints large numbers with an exponent.
+        Some(value?.trim().parse::<f64>().ok()? as u64)
+    }
+
     async fn metrics(&self) -> Option<String> {
         let response = self.get_optional("/metrics", METRICS_BYTES_MAX).await?;
         Some(String::from_utf8_lossy(response.body()).into_owned())

@@ -139,8 +139,10 @@ impl Watcher {
         runtime.spawn(async move {
             let (mut known, mut answered, mut told) = (None, None, false);
             let mut previous_members = None;
+            let mut status = None;
             loop {
                 let version = members.poll_cluster_ids().await;
+                let has_no_status = version.as_deref() == Some("3.4");
                 let listed = members.refresh().await.zip(version).map(|(list, it)| list + &it);
                 let client = members.client();
                 // A lagging member does not report its own lag.
@@ -166,14 +168,18 @@ impl Watcher {
                         .send(WorkerReport::Event(Event::Committed { revision: revision(agreed) }));
                 }
                 // If the status is unavailable, base backups still follow their schedule.
-                let found = client.auth_status().await.ok();
+                let found = match client.auth_status().await {
+                    Err(_) if has_no_status => client.auth_status_from_metrics(status).await,
+                    answer => answer.ok(),
+                };
+                status = found.or(status);
                 let found =
                     found.map(|it| AuthState { enabled: it.enabled, revision: it.auth_revision });
                 answered = found.or(answered);
                 let guess = match answered {
                     _ if wants_user => Some(auth_after_rejection(answered)),
-                    // etcd 3.4 has no AuthStatus call, so reset the guess once requests succeed
-                    // again.
+                    // etcd 3.4 without metrics shows no status, so reset the guess once requests
+                    // succeed again.
                     None if is_let_in => known.map(|_| AuthState::default()),
                     _ => None,
                 };

@@ -225,8 +225,8 @@ pub struct Capture {
     #[serde(default = "defaults::seconds::<5>")]
     pub flush_interval: Period,
     /// Schedule of base backups. A restore reads one base backup and the change log after it. `auto`
-    /// takes one a day, and earlier if that log would take 5 s to restore. It is hourly on etcd 3.4,
-    /// and without continuous backup.
+    /// takes one a day, and earlier if that log would take 5 s to restore. It is hourly without
+    /// continuous backup, and on an etcd 3.4 that serves no metrics.
     #[serde(rename = "baseBackupSchedule", alias = "bases", default = "defaults::base_schedule")]
     pub bases: String,
     /// Time zone of the cron schedule, such as `Europe/Berlin`. The default is UTC.

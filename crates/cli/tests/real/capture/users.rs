@@ -78,3 +78,24 @@ fn emptied_etcd_is_ignored_in_auth_comparison() {
     let (_, told) = place.plan(open, &["--accept-auth-from=latest"]);
     assert!(told.contains("authentication is enabled"), "{told}");
 }
+
+/// etcd 3.4 has no call that reports a change of users.
+#[test]
+fn revoked_access_reaches_the_archive_on_etcd_3_4() {
+    let cluster = Cluster::with(Version::V3_4).flag("--bcrypt-cost=4").auth().start();
+    cluster.etcdctl(["user", "add", "eve:secret"]);
+    let place = Place::new();
+    let mut capturing =
+        place.capture(&cluster, "host", &[&format!("--user={ROOT_USER}:{ROOT_PASSWORD}")]);
+    capturing.wait_for("writing to archive");
+    let before = put(&cluster, "a", "1");
+    place.wait_until_it_has(before);
+    put(&cluster, "a", "2");
+    cluster.etcdctl(["user", "delete", "eve"]);
+    let deadline = Instant::now() + DEADLINE;
+    while !place.plan(before, &[]).1.contains("user eve") {
+        assert!(poll_again(deadline), "no base backup has the change");
+    }
+    assert_eq!(place.plan(before, &[]).0, Some(4));
+    assert_eq!(place.plan("latest", &[]).0, Some(0));
+}
