@@ -31,7 +31,7 @@ const ADVANCED_FLAGS: &[&str] = &[
     "fingerprint journal keys-dir recipients-file source-wal-dir spool state-dir wal-dir",
     // Overrides of safety checks. A refusal names the flag that it needs.
     "accept-auth-from accept-loss allow-healthy-cluster allow-history-loss allow-live-peers \
-     allow-no-quorum allow-wal-loss copy-already-erased ignore-deleted-archive max-removals \
+     allow-no-auth allow-no-quorum allow-wal-loss copy-already-erased ignore-deleted-archive max-removals \
      skip-gc-reset skip-hash-check skip-space-check",
     // Details of the restored data.
     "bump-revision compact initial-cluster-token leases mark-compacted quota-backend-bytes \

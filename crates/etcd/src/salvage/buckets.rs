@@ -25,6 +25,8 @@ const AUTH_BUCKETS: [&[u8]; 3] = [schema::AUTH, schema::AUTH_ROLES, schema::AUTH
 /// The buckets that a restore replaces, or that etcd fills again.
 const REPLACEABLE: [&[u8]; 5] =
     [schema::ALARM, schema::CLUSTER, schema::MEMBERS, schema::MEMBERS_REMOVED, schema::META];
+/// The auth revision starts at 1. Adding the user root and granting it the root role each raise it.
+const FIRST_REVISION_WITH_ROOT: u64 = 3;
 const FRAME_PAGE_SIZE: usize = 4096;
 
 /// One bucket of the output.
@@ -144,6 +146,8 @@ pub(super) struct Buckets {
     is_current: bool,
     /// Like `is_current`, for the source of the auth buckets.
     is_auth_current: bool,
+    /// Whether an entry that was not replayed asks to enable authentication.
+    is_enabling_omitted: bool,
     /// The highest auth revision of all roots and fill sources.
     highest_auth_revision: Option<u64>,
     /// The revision of a replayed compaction. etcd removes its records at start-up.
@@ -291,6 +295,22 @@ impl Buckets {
             (false, _) if is_off && !is_superseded => AuthOutcome::Off,
             (false, _) => AuthOutcome::Unknown,
         }
+    }
+
+    /// Records that an entry that was not replayed may have enabled authentication.
+    pub(super) fn doubt_disabled_auth(&mut self) {
+        self.is_enabling_omitted = true;
+        if self.auth == AuthOutcome::Off {
+            self.auth = AuthOutcome::Unknown;
+        }
+    }
+
+    /// Whether authentication is off in the output, although something shows that it may have been on.
+    pub(super) fn may_open_access(&self) -> bool {
+        let has_traces = self.is_enabling_omitted
+            || self.get(schema::AUTH_USERS).next().is_some()
+            || self.highest_auth_revision >= Some(FIRST_REVISION_WITH_ROOT);
+        self.auth == AuthOutcome::TurnedOff || (self.auth == AuthOutcome::Unknown && has_traces)
     }
 
     /// The auth revision, and whether authentication is on. A later state is greater: etcd raises
@@ -496,7 +516,7 @@ mod tests {
         let mut other = State::at(90).with(schema::LEASE, leases(1..100)).file();
         file.put(FIRST_PAGE, other.page(FIRST_PAGE));
         let buckets = salvage(&file, &[]);
-        assert_eq!(buckets.auth, AuthOutcome::TurnedOff);
+        assert_eq!((buckets.auth, buckets.may_open_access()), (AuthOutcome::TurnedOff, true));
         assert_eq!(reports(&buckets), [("authUsers", None, true)]);
     }
 

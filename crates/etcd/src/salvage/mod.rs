@@ -230,8 +230,8 @@ impl Plan<'_> {
         };
         let replay = replay::replay(wal, &input, &visit_records)?;
         replay.changes.into_iter().for_each(|change| self.buckets.apply(change));
-        if replay.may_enable_auth && self.buckets.auth == AuthOutcome::Off {
-            self.buckets.auth = AuthOutcome::Unknown;
+        if replay.may_enable_auth {
+            self.buckets.doubt_disabled_auth();
         }
         self.history.is_end_certain =
             replay.confirms_end || (self.history.is_end_certain && !wal.is_corrupt);
@@ -287,6 +287,7 @@ impl Plan<'_> {
             has_unexplained_checksum: *checksum == Checksum::Invalid,
             buckets: self.buckets.reports.clone(),
             auth: self.buckets.auth,
+            may_open_access: self.buckets.may_open_access(),
             wal: self.wal.clone(),
             ..Report::default()
         }

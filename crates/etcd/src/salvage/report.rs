@@ -48,6 +48,9 @@ pub struct Report {
     pub buckets: Vec<BucketReport>,
     /// The state of authentication.
     pub auth: AuthOutcome,
+    /// Whether authentication is off in the output, although it was on in the source, or the source
+    /// has traces of users and may have had it on.
+    pub may_open_access: bool,
     /// Number of leases that keys are attached to, and that were granted again for
     /// [`crate::restore::UNKNOWN_LEASE_S`] because their TTL is unknown.
     pub unknown_leases: u64,

@@ -45,6 +45,9 @@ pub struct SalvageOptions {
     /// Write the snapshot even if data is lost or uncertain.
     #[arg(long)]
     pub accept_loss: bool,
+    /// Write the snapshot even if authentication is off in it, and may have been on in the source.
+    #[arg(long)]
+    pub allow_no_auth: bool,
     /// WAL directory of the member, if it is outside the data directory or the source is a file.
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
@@ -57,6 +60,13 @@ pub struct SalvageOptions {
     /// The keys for those sources that are encrypted.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
+}
+
+impl SalvageOptions {
+    /// Whether the snapshot would be open to every client, and the user has not accepted that.
+    fn refuses_open_access(&self, report: &Report) -> bool {
+        report.may_open_access && !self.allow_no_auth
+    }
 }
 
 /// Salvages a database. The status beside the summary is a refusal if loss was not accepted; the
@@ -74,7 +84,8 @@ pub fn salvage(
         Some(log) => log.with_entries(|wal| run.plan_and_write(Some(wal), &destination))?,
         None => run.plan_and_write(None, &destination)?,
     };
-    let is_written = options.accept_loss || !report.has_loss();
+    let is_written =
+        (options.accept_loss || !report.has_loss()) && !options.refuses_open_access(&report);
     let summary = Summary {
         source: options.source.display().to_string(),
         output: is_written.then(|| options.output.display().to_string()),
@@ -155,13 +166,16 @@ impl Run<'_> {
         destination: &Destination,
     ) -> Result<Report, Failure> {
         let layout = page_layout(plan.page_size())?;
-        let is_refused =
+        let is_unaccepted =
             |has_loss: bool| (has_loss || is_end_uncertain) && !self.options.accept_loss;
+        let is_refused = |report: &Report| {
+            is_unaccepted(report.has_loss()) || self.options.refuses_open_access(report)
+        };
         // A pass without output gives the report and the exact size.
-        if is_refused(plan.has_loss()) || destination.ensure_space(self.inputs.size()).is_err() {
+        if is_unaccepted(plan.has_loss()) || destination.ensure_space(self.inputs.size()).is_err() {
             let merged = self.step("merging", || plan.write(layout, io::sink()));
             let (file, report) = merged.map_err(|error| self.failure(error))?;
-            if is_refused(report.has_loss()) {
+            if is_refused(&report) {
                 return Ok(report);
             }
             destination.ensure_space(file.size)?;
@@ -173,7 +187,7 @@ impl Run<'_> {
             })
         });
         let report = written?.map_err(|error| self.failure(error))?;
-        if !is_refused(report.has_loss()) {
+        if !is_refused(&report) {
             let publish = || destination.publish(snapshot, &self.progress.stop, &self.read);
             self.step("computing the SHA-256", publish)?;
         }
@@ -252,11 +266,22 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
         true => "add --fill-from with a backup or another member's data directory",
         false => "add another --fill-from copy that has the missing data",
     };
-    let message = "the snapshot was not written, because some data may be missing or outdated";
+    let (message, accept, command) = if summary.report.may_open_access {
+        (
+            "the snapshot was not written, because authentication would be off in it: any client could read and change all data",
+            "To accept the loss, and to enable authentication again before clients connect, run",
+            command.arg("--allow-no-auth"),
+        )
+    } else {
+        let message = "the snapshot was not written, because some data may be missing or outdated";
+        (message, "To accept the loss, run", command)
+    };
     Failure::refused(message).remedy(advice!(
         "choose one:\n  - If the other members are healthy, run ",
         suggest::replace_member(),
-        format!(" instead, which loses nothing.\n  - To fill the gaps, {fill}.{restore}\n  - To accept the loss, run "),
+        format!(
+            " instead, which loses nothing.\n  - To fill the gaps, {fill}.{restore}\n  - {accept} "
+        ),
         context
             .suggest(command)
             .arg("--accept-loss")

@@ -20,7 +20,7 @@ enum Subject {
     Other,
 }
 
-const OVERRIDES: [(&str, Subject); 15] = [
+const OVERRIDES: [(&str, Subject); 16] = [
     ("--accept-auth-from", Subject::Backup),
     ("--accept-loss", Subject::Cluster),
     ("--allow-healthy-cluster", Subject::Cluster),
@@ -28,6 +28,7 @@ const OVERRIDES: [(&str, Subject); 15] = [
     ("--allow-live-cluster", Subject::Other),
     ("--allow-live-peers", Subject::Cluster),
     ("--allow-new-cluster", Subject::Cluster),
+    ("--allow-no-auth", Subject::Backup),
     ("--allow-no-quorum", Subject::Cluster),
     ("--allow-pre-stop-hook", Subject::Other),
     ("--allow-wal-loss", Subject::Backup),

@@ -218,6 +218,21 @@ fn authentication_is_never_turned_off_silently() {
             assert!(is_enabled || (case.has_loss() && case.report["auth"] != "off"));
         }
     }
+
+    // Accepting the loss of data does not accept open access.
+    let has_hash = |value: &[u8]| value.windows(4).any(|part| part == b"$2a$");
+    let mut damaged = db.bytes.clone();
+    for page in db.leaves_with(|_, value| has_hash(value)) {
+        let page = &mut damaged[page * db.meta.page_size..][..db.meta.page_size];
+        // The user keeps its name, and loses the root role.
+        while let Some(at) = page.windows(6).position(|part| part == b"\x1a\x04root") {
+            page[at + 2] = b'b';
+        }
+    }
+    let mut case = Case::new(&original, damaged, Form::DbFile, "no administrator");
+    assert_eq!(case.run(&[], &["--accept-loss"]).0, Some(4));
+    assert!(!case.output().exists());
+    assert!(!case.salvage(&[]).facts.auth.enabled);
 }
 
 #[test]

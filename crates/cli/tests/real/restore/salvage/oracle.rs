@@ -108,7 +108,7 @@ impl<'a> Case<'a> {
         if self.has_loss() {
             assert!(!self.output().exists() && self.report["output"].is_null());
             let mut refused = self.report.take();
-            let (code, stderr) = self.run(fills, &["--accept-loss"]);
+            let (code, stderr) = self.run(fills, &["--accept-loss", "--allow-no-auth"]);
             assert_eq!(code, Some(0), "{stderr}");
             refused["output"] = self.report["output"].clone();
             assert_eq!(refused, self.report, "--accept-loss changed the report");
