@@ -332,7 +332,7 @@ impl ArchivePoint {
         let successors = lineage.successors_of(entry.cluster());
         let newer = newer_bases(lineage, &entry, base_revision.is_some(), &successors);
         let (base, later_auth_time) = apply_policy(context, catalog, base, &entry, newer, policy)?;
-        check_auth_changes_in_log(context, catalog, &entry, &base, policy)?;
+        omitted.extend(check_auth_changes_in_log(context, catalog, &entry, &base, policy)?);
         let opened = Self {
             archive: archive.clone(),
             is_newest_history: is_one_history(catalog, &entry, &newest),
@@ -398,7 +398,14 @@ impl ArchivePoint {
         }
         let last = catalog.log_after(&self.newest)?.last();
         let anywhere = &Selector::default();
-        check_no_displaced_history(context, catalog, anywhere, &self.entry, last, AuthPolicy::Warn)
+        check_no_displaced_history(
+            context,
+            catalog,
+            anywhere,
+            &self.entry,
+            last,
+            AuthPolicy::Unchecked,
+        )
     }
 
     /// The `ARCHIVE@POINT` argument that selects exactly this data on another host. A bare revision

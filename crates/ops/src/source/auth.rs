@@ -13,7 +13,6 @@ use rekindle_archive::{
 };
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_os::advice;
-use rekindle_protocol::exit::Code;
 
 /// How to handle users, roles and passwords that changed after the restore point.
 #[derive(Clone, Copy, Debug)]
@@ -21,9 +20,6 @@ pub enum AuthPolicy {
     /// Use those of the restore point without checks. For commands whose result never serves
     /// clients.
     Unchecked,
-    /// Use those of the restore point, and warn if they grant access that was later revoked. For
-    /// results that may serve clients later.
-    Warn,
     /// Use the given `--accept-auth-from` choice. Without one, use those of the restore point, and
     /// refuse if they grant access that was later revoked.
     Enforce(Option<UsersSource>),
@@ -41,30 +37,9 @@ pub(super) fn apply_policy(
 ) -> Result<(Base, Option<Moment>), Failure> {
     match policy {
         AuthPolicy::Unchecked => Ok((base, None)),
-        AuthPolicy::Warn => {
-            warn_of_revoked_access(context, catalog, base.clone(), entry, newer)?;
-            Ok((base, None))
-        }
         AuthPolicy::Enforce(accepted) => {
             apply_auth_choice(context, catalog, base, entry, newer, accepted)
         }
-    }
-}
-
-/// Warns if the restore point's users grant access that was later revoked.
-fn warn_of_revoked_access(
-    context: &Context,
-    catalog: &Catalog<'_>,
-    base: Base,
-    entry: &BaseEntry,
-    newer: Vec<&BaseEntry>,
-) -> Result<(), Failure> {
-    match apply_auth_choice(context, catalog, base, entry, newer, None) {
-        Err(Failure { code: Code::Refused, message, remedy, .. }) => {
-            context.warn(format!("{message}; {}", remedy.unwrap_or_default()));
-            Ok(())
-        }
-        applied => applied.map(drop),
     }
 }
 
@@ -180,6 +155,8 @@ fn newest_comparable_base<'a>(
             Ok(later) if timeline != own && !later.is_auth_enabled()? => {
                 without_auth.push(entry);
             }
+            // An older base backup does not show what the unreadable one has revoked.
+            Ok(_) if unread.is_some() && accepted.is_none() && base.has_users()? => break,
             Ok(later) => return Ok(Some((entry, later))),
             Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
                 return Err(error.into());
@@ -199,7 +176,7 @@ fn newest_comparable_base<'a>(
         Some(error) if accepted.is_none() && base.has_users()? => {
             let message = format!(
                 "cannot check whether users or passwords were changed after this restore point, \
-                 because no later base backup is readable.\nCause: {error}"
+                 because the newest base backup is unreadable.\nCause: {error}"
             );
             Err(Failure::refused(message)
                 .remedy(advice!(

@@ -1,7 +1,7 @@
 //! Checks a restore point in the change log against problems that continuous backup recorded.
 
-use super::AuthPolicy;
 use super::resolution::refuse_with_candidates;
+use super::{AuthPolicy, Omission};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::time::format_time;
@@ -73,20 +73,21 @@ fn base_before_lost_auth_change<'a>(
 }
 
 /// Checks whether users or roles changed after the history's last base backup. The change log
-/// records that they changed, but not how. `base` holds the users that would be restored.
+/// records that they changed, but not how. `base` holds the users that would be restored. Such a
+/// change is an omission, but enabling authentication also stops an automatic recovery.
 pub(super) fn check_auth_changes_in_log(
     context: &Context,
     catalog: &Catalog<'_>,
     entry: &BaseEntry,
     base: &Base,
     policy: AuthPolicy,
-) -> Result<(), Failure> {
+) -> Result<Option<Omission>, Failure> {
     if matches!(policy, AuthPolicy::Unchecked | AuthPolicy::Enforce(Some(UsersSource::Point))) {
-        return Ok(());
+        return Ok(None);
     }
     let last = match base_before_lost_auth_change(catalog, entry) {
         Ok(Some(last)) => last,
-        Ok(None) => return Ok(()),
+        Ok(None) => return Ok(None),
         Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
             return Err(error.into());
         }
@@ -97,27 +98,26 @@ pub(super) fn check_auth_changes_in_log(
                 "cannot determine whether users or roles changed after the last base \
                  backup: {error}"
             ));
-            return Ok(());
+            return Ok(None);
         }
     };
     let since = format_time(last.time());
     if base.is_auth_enabled()? {
-        context.warn(format!(
-            "users or roles were changed after the base backup of {since}, and no \
-                   backup contains that change; repeat the change after the restore"
-        ));
-        return Ok(());
+        return Ok(Some(Omission::new(
+            format!(
+                "users or roles were changed after the base backup of {since}, and no backup contains that change. Revoked access may return"
+            ),
+            "To restore the earlier users and roles, add --accept-auth-from=point, and repeat the change before clients connect",
+        )));
     }
     let message = format!(
         "authentication was enabled after the base backup of {since}, and no backup contains that \
          change: any client that can reach the restored cluster could read and change all data"
     );
-    if matches!(policy, AuthPolicy::Warn) {
-        context.warn(message);
-        return Ok(());
-    }
-    Err(Failure::refused(message).remedy(advice::alternative(
-        "add --accept-auth-from=point to restore without authentication, then create the users \
+    Err(Failure::refused(message)
+        .remedy(advice::alternative(
+            "add --accept-auth-from=point to restore without authentication, then create the users \
          and run `etcdctl auth enable` before clients can reach the cluster",
-    )))
+        ))
+        .or_again_with(["--accept-auth-from", "point"], "restore without authentication"))
 }

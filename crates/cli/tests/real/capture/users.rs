@@ -38,7 +38,7 @@ fn restore_needs_auth_choice_after_capture_is_locked_out() {
 }
 
 #[test]
-fn reports_password_change_missing_from_bases() {
+fn restore_refuses_a_change_of_users_that_no_base_backup_has() {
     let (place, cluster) = (Place::new(), Cluster::with(Version::LATEST).auth().start());
     cluster.etcdctl(["user", "add", "backup:secret"]);
     cluster.etcdctl(["user", "grant-role", "backup", "root"]);
@@ -49,7 +49,11 @@ fn reports_password_change_missing_from_bases() {
     assert!(!told.contains(warning), "{told}");
     cluster.etcdctl(["user", "delete", "backup"]);
     capturing.wait_for("cannot take base backups");
-    assert_eq!(plan_that_says(&place, warning), Some(0));
+    assert_eq!(plan_that_says(&place, warning), Some(4));
+    assert_eq!(place.plan("latest", &["--accept-auth-from=latest"]).0, Some(4));
+    for consent in ["--accept-auth-from=point", "--accept-loss"] {
+        assert_eq!(place.plan("latest", &[consent]).0, Some(0));
+    }
 }
 
 /// An emptied etcd has the old IDs and no users. It does not count as the newest auth state, so
