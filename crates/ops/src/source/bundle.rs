@@ -1,9 +1,9 @@
 //! Snapshots in pipes, in encrypted or compressed files, and in bundles (tar or zip). `FILE#ENTRY`
 //! selects one database of a bundle.
 
-use super::SourceOptions;
 use super::download::unnamed_file;
 use super::foreign::objects::{available_space, too_large_error};
+use super::{Omission, SourceOptions};
 use crate::access::key_files::{BackupKind, load_identities, with_default_identities};
 use crate::access::snapshots::configured_identities;
 use crate::access::spool::Spool;
@@ -16,6 +16,7 @@ use rekindle_archive::decrypt_stream;
 use rekindle_bolt::salvage::Pages;
 use rekindle_datadir::FileSource;
 use rekindle_etcd::header::is_age_file;
+use rekindle_etcd::{Backend, Error};
 use rekindle_import::{
     BundleSelection, Database, SelectError, UnpackError, Unpacked, is_packed, is_zip, peek, unpack,
     unpack_stream,
@@ -46,6 +47,8 @@ pub(super) struct ExtractedDatabase {
     pub file: FileSource,
     /// The database's name in the tar or zip file; `None` if the file was only compressed.
     pub entry: Option<String>,
+    /// The data of the tar or zip file that the database may lack.
+    pub omitted: Vec<Omission>,
 }
 
 /// Which irregularities of a source are errors.
@@ -104,7 +107,7 @@ impl Unpacker<'_> {
         if !is_packed(file).map_err(|error| unpack_failure(error, self.path))? {
             return self.entry.map_or(Ok(None), |_| Err(not_a_bundle_error(self.path)));
         }
-        self.extract(|out, most| unpack(file, self.entry, out, most)).map(Some)
+        self.extract(Some(file), |out, most| unpack(file, self.entry, out, most)).map(Some)
     }
 
     /// Decrypts and unpacks input that can be read only once. Keys are ignored if it is not
@@ -145,7 +148,7 @@ impl Unpacker<'_> {
         let head = peek(&mut input).map_err(failed)?;
         let whole = head.as_slice().chain(input);
         if !is_zip(&head) {
-            return self.extract(|out, most| unpack_stream(whole, self.entry, out, most));
+            return self.extract(None, |out, most| unpack_stream(whole, self.entry, out, most));
         }
         // The list of entries is at the end of a zip file, so the file is stored first.
         let (zip, most) = self.staging_file()?;
@@ -155,7 +158,7 @@ impl Unpacker<'_> {
         {
             return Err(unpack_failure(UnpackError::TooLarge { most }, self.path));
         }
-        self.extract(|out, most| unpack(&zip, self.entry, out, most))
+        self.extract(Some(&zip), |out, most| unpack(&zip, self.entry, out, most))
     }
 
     /// An unnamed file in the staging directory, and the number of bytes that it may take.
@@ -183,9 +186,11 @@ impl Unpacker<'_> {
         }
     }
 
-    /// Calls `write` with a staging file and its size limit, and opens the result.
+    /// Calls `write` with a staging file and its size limit, and opens the result. `bundle` is the
+    /// input, if it can be read again.
     fn extract(
         &self,
+        bundle: Option<&File>,
         write: impl FnOnce(&mut FileWriter<&File>, u64) -> Result<Unpacked, UnpackError>,
     ) -> Result<ExtractedDatabase, Failure> {
         let (file, most) = self.staging_file()?;
@@ -195,39 +200,76 @@ impl Unpacker<'_> {
             let message = format!("{} changed while it was read", self.path.display());
             return Err(Failure::new(Code::Failed, message));
         };
-        match &selection {
-            Some(found) => report_selection(self.context, found, self.path, self.entry.is_some()),
-            None if self.entry.is_some() => return Err(not_a_bundle_error(self.path)),
-            None => {}
+        if selection.is_none() && self.entry.is_some() {
+            return Err(not_a_bundle_error(self.path));
         }
         let file = file.set_len(bytes).and_then(|()| FileSource::of(file));
         let file = file.map_err(|error| Failure::io("unpacking", self.path, &error))?;
-        Ok(ExtractedDatabase { file, entry: selection.map(|selection| selection.extracted.name) })
+        let Some(selection) = selection else {
+            return Ok(ExtractedDatabase { file, entry: None, omitted: Vec::new() });
+        };
+        let name = selection.extracted.name.clone();
+        self.context.info(format!("note: using the file {name} inside {}", self.path.display()));
+        let omitted = self.omissions(selection, &file, bundle);
+        Ok(ExtractedDatabase { file, entry: Some(name), omitted })
     }
-}
 
-fn report_selection(context: &Context, selection: &BundleSelection, path: &Path, was_named: bool) {
-    let (bundle, name) = (path.display(), &selection.extracted.name);
-    context.info(format!("note: using the file {name} inside {bundle}"));
-    if !was_named && !selection.others.is_empty() {
-        context.warn(format!(
-            "{name} is the only complete snapshot in {bundle}, but the file contains \
-             other databases that may be newer. To use one of them, specify it as the source:{}",
-            list_databases(path, &selection.others)
-        ));
+    /// What the `extracted` database may lack of its bundle. An entry that the user named omits no other.
+    fn omissions(
+        &self,
+        selection: BundleSelection,
+        extracted: &FileSource,
+        bundle: Option<&File>,
+    ) -> Vec<Omission> {
+        let BundleSelection { extracted: used, mut others, has_wal, unopened } = selection;
+        let (path, name) = (self.path.display(), &used.name);
+        let mut omitted = Vec::new();
+        if has_wal {
+            omitted.push(Omission::new(
+                format!(
+                    "{path} contains the WAL of {name}, which may have later acknowledged writes"
+                ),
+                "To apply the WAL, unpack the file, and specify the data directory as the source",
+            ));
+        }
+        if self.entry.is_some() {
+            return omitted;
+        }
+        others.retain(|other| {
+            bundle.and_then(|bundle| self.is_newer(bundle, other, extracted)) != Some(false)
+        });
+        let keep = format!(
+            "\n    To use {name}, specify {}",
+            quote_for_display(&format!("{path}#{name}"))
+        );
+        if !others.is_empty() {
+            omitted.push(Omission::new(
+                format!("{path} contains a database that may be newer than {name}"),
+                format!(
+                    "Specify one of these as the source:{}{keep}",
+                    list_databases(self.path, &others)
+                ),
+            ));
+        }
+        if !unopened.is_empty() {
+            omitted.push(Omission::new(
+                format!("{path} contains encrypted or unreadable files, which may hold a newer snapshot than {name}: {}", unopened.join(", ")),
+                format!("To use one of those files, unpack {path}, and specify that file as the source.{keep}"),
+            ));
+        }
+        omitted
     }
-    if !was_named && !selection.unopened.is_empty() {
-        context.warn(format!("{bundle} also contains encrypted or corrupt files, which were not opened and may hold a newer \
-             snapshot: {}. To use one, unpack it first",
-            selection.unopened.join(", ")));
-    }
-    if selection.has_wal {
-        context.warn(format!(
-            "{bundle} contains a data directory, but its write-ahead log (WAL) is \
-                   not read. Acknowledged writes that are only in the WAL are missing from \
-                   {name}. To check for such writes, unpack the file and use the directory as the \
-                   source"
-        ));
+
+    /// Whether the entry `other` has a higher revision than `extracted`; `None` if either is unreadable.
+    fn is_newer(&self, bundle: &File, other: &Database, extracted: &FileSource) -> Option<bool> {
+        let (file, most) = self.staging_file().ok()?;
+        unpack(bundle, Some(&other.name), &mut self.context.staging_writer(&file), most).ok()?;
+        let revision = |file: &FileSource| Ok::<_, Error>(Backend::open(file)?.facts()?.revision());
+        match revision(&FileSource::of(file).ok()?) {
+            // Such as the database beside a snapshot of kubespray.
+            Err(error) if error == Error::NotEtcd || error.is_empty_database() => Some(false),
+            found => Some(found.ok()? > revision(extracted).ok()?),
+        }
     }
 }
 

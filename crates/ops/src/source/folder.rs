@@ -1,9 +1,9 @@
 //! The backup folders of kOps, OpenShift, kubespray and k0s, on disk or in object storage.
 
-use super::{AuthPolicy, find_database};
+use super::{AuthPolicy, Omission, find_database};
 use crate::access::snapshots::{NewestSnapshot, SnapshotList, Storage, Unpack};
 use crate::runtime::context::Context;
-use crate::runtime::error::Failure;
+use crate::runtime::error::{Failure, FailureKind};
 use crate::runtime::options::StorageOptions;
 use crate::runtime::time::now;
 use rekindle_archive::Location;
@@ -13,6 +13,8 @@ use rekindle_etcd::{Backend, Error};
 use rekindle_import::{BackupLayout, KOPS_META, kops_time, time_from_name};
 use rekindle_os::command::quote_for_display;
 use rekindle_os::fs::metadata_if_exists;
+use rekindle_protocol::exit::Code;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -24,6 +26,17 @@ const MAX_META_BYTES: u64 = 64 << 10;
 const KOPS_FOLDERS: [&str; 5] = ["backups", "etcd", "main", "events", "cilium"];
 /// Number of folders in `backups/etcd/main/TIME`, the deepest layout.
 const MAX_DEPTH: usize = 4;
+/// The suffixes of a backup that was compressed or encrypted after it was written.
+const PACKED_SUFFIXES: [&str; 6] = [".age", ".gz", ".zst", ".xz", ".bz2", ".zip"];
+
+/// The newest backup of a folder.
+#[derive(Debug)]
+pub(super) struct NewestBackup {
+    /// The path or URL.
+    pub location: String,
+    /// A later file that may be a snapshot, but is not a complete backup of the folder's kind.
+    pub omission: Option<Omission>,
+}
 
 /// Lists the snapshots in a backup folder by their relative names, oldest first.
 ///
@@ -34,15 +47,27 @@ pub(crate) fn list_backups(
     folder: &Location,
     store: &StorageOptions,
 ) -> Result<Vec<String>, Failure> {
-    let names = match folder {
-        Location::Directory(path) if is_data_directory(path) => return Ok(Vec::new()),
+    backups_among(folder, &list_files(context, folder, store)?)
+}
+
+fn list_files(
+    context: &Context,
+    folder: &Location,
+    store: &StorageOptions,
+) -> Result<BTreeSet<String>, Failure> {
+    Ok(match folder {
+        Location::Directory(path) if is_data_directory(path) => BTreeSet::new(),
         Location::Directory(path) => list_directory(path, MAX_DEPTH)?,
         Location::Bucket { .. } => {
             let listed = store.clone().read_only().open(context, folder)?.list("")?;
             listed.into_iter().map(|object| object.name).collect()
         }
-    };
-    let mut backups: Vec<_> = names.iter().filter(|name| is_backup(name, &names)).collect();
+    })
+}
+
+fn backups_among(folder: &Location, names: &BTreeSet<String>) -> Result<Vec<String>, Failure> {
+    let mut backups: Vec<_> =
+        names.iter().filter(|name| is_backup(unpacked_name(name), names)).collect();
     if backups.iter().any(|name| !name.contains('/')) {
         backups.retain(|name| !name.contains('/'));
     }
@@ -57,11 +82,15 @@ pub(crate) fn list_backups(
             clusters.iter().map(line).collect::<String>()
         )));
     }
-    backups.sort_by_cached_key(|name| (named_time(name), *name));
+    // Of two copies of one backup, the plain one is preferred.
+    backups.sort_by_cached_key(|name| {
+        let plain = unpacked_name(name);
+        (named_time(plain), plain.to_owned(), Reverse(name.len()))
+    });
     Ok(backups.into_iter().cloned().collect())
 }
 
-/// The path or URL of the newest snapshot in a backup folder; `None` if `folder` is not one.
+/// The newest snapshot in a backup folder; `None` if `folder` is not one.
 ///
 /// If an earlier snapshot reached further, a restore is refused; other commands only warn.
 pub(super) fn newest_backup(
@@ -70,8 +99,9 @@ pub(super) fn newest_backup(
     store: &StorageOptions,
     policy: AuthPolicy,
     unpack: Option<Unpack<'_>>,
-) -> Result<Option<String>, Failure> {
-    let backups = list_backups(context, folder, store)?;
+) -> Result<Option<NewestBackup>, Failure> {
+    let files = list_files(context, folder, store)?;
+    let backups = backups_among(folder, &files)?;
     let Some(name) = backups.last() else { return Ok(None) };
     let names = backups.iter().rev();
     let (storage, names) = match folder {
@@ -94,7 +124,57 @@ pub(super) fn newest_backup(
         1 => format!("note: using the file {name} inside {folder}"),
         count => format!("note: using {name}, the newest of {count} backups inside {folder}"),
     });
-    Ok(Some(location))
+    let is_later = |file: &&String| !backups.contains(file) && file_time(file) > file_time(name);
+    let mut later: Vec<_> = files.iter().filter(is_later).collect();
+    later.sort_by_cached_key(|file| Reverse(file_time(file)));
+    let later = later.into_iter().map(|file| join(folder, file));
+    let omission = unpack.map_or(Ok(None), |unpack| omission_among(later, &location, unpack))?;
+    Ok(Some(NewestBackup { location, omission }))
+}
+
+/// Finds the newest of the `later` files that is or may be a snapshot. It is an omission, unless
+/// the `used` backup has reached its revision.
+fn omission_among(
+    later: impl Iterator<Item = String>,
+    used: &str,
+    unpack: Unpack<'_>,
+) -> Result<Option<Omission>, Failure> {
+    let revision = |file: &str| unpack(file).map(|history| history.lineage.revision());
+    for file in later {
+        let description = match revision(&file) {
+            Ok(own) if own <= revision(used)? => break,
+            Ok(own) => format!(
+                "{file} is newer (revision {own}), but is not one of the folder's regular backups"
+            ),
+            Err(failure) if failure.code == Code::Interrupted => return Err(failure),
+            // The file is no snapshot, or its upload did not finish.
+            Err(failure)
+                if failure.code == Code::BadData && failure.kind != FailureKind::WrongKey =>
+            {
+                continue;
+            }
+            Err(failure) => {
+                format!("{file} may be a newer snapshot, but cannot be read: {}", failure.message)
+            }
+        };
+        let [file, used] = [file.as_str(), used].map(quote_for_display);
+        let remedy = format!("Specify one file as the source: {file} or {used}");
+        return Ok(Some(Omission::new(description, remedy)));
+    }
+    Ok(None)
+}
+
+/// The time in the name of a file, or else in that of its folder.
+fn file_time(name: &str) -> Option<i64> {
+    name.rsplit('/').take(2).find_map(time_from_name)
+}
+
+/// The name that a backup had before it was compressed or encrypted. Other names are unchanged.
+fn unpacked_name(name: &str) -> &str {
+    let mut names = std::iter::successors(Some(name), |name| {
+        PACKED_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix))
+    });
+    names.find(|name| BackupLayout::of(name).is_some()).unwrap_or(name)
 }
 
 /// The time at which the snapshot at the path or URL `file` was taken, if its backup states one.
@@ -175,7 +255,8 @@ fn list_directory(path: &Path, depth: usize) -> Result<BTreeSet<String>, Failure
         let Ok(name) = entry.file_name().into_string() else { continue };
         let is_folder_name =
             depth > 0 && (KOPS_FOLDERS.contains(&&*name) || time_from_name(&name).is_some());
-        if !is_folder_name && name != KOPS_META && BackupLayout::of(&name).is_none() {
+        if !is_folder_name && name != KOPS_META && BackupLayout::of(unpacked_name(&name)).is_none()
+        {
             continue;
         }
         let path = entry.path();
@@ -186,6 +267,8 @@ fn list_directory(path: &Path, depth: usize) -> Result<BTreeSet<String>, Failure
                 let below = list_directory(&path, depth - 1)?;
                 names.extend(below.iter().map(|file| format!("{name}/{file}")));
             }
+            // A link to a disk that is not mounted must not make an older backup the newest.
+            None if path.is_symlink() => drop(names.insert(name)),
             _ => {}
         }
     }
@@ -197,7 +280,6 @@ mod tests {
     use super::*;
     use crate::fixtures::snapshot;
     use crate::runtime::recording::test_context;
-    use rekindle_protocol::exit::Code;
 
     #[test]
     fn selects_the_newest_complete_backup_of_one_cluster() {
@@ -229,10 +311,10 @@ mod tests {
             newest_backup(&context, &folder, &store, AuthPolicy::Enforce(None), None)
         };
         for folder in ["kops/main", "openshift", "etcd-2023-11-14_22:13:20"] {
-            let file = newest(folder).unwrap().unwrap();
+            let file = newest(folder).unwrap().unwrap().location;
             assert_eq!(backup_time(&context, &file, &store), Some(Moment(1_700_000_000_000)));
         }
         assert_eq!(newest("kops").unwrap_err().code, Code::Refused);
-        assert_eq!(newest("data").unwrap(), None);
+        assert!(newest("data").unwrap().is_none());
     }
 }

@@ -96,7 +96,7 @@ pub struct Source {
     /// Whether an upload of this host's journal has moved the restore point.
     pub(crate) is_moved_by_journal: bool,
     /// The omissions that were found while the source was opened.
-    omitted: Vec<Omission>,
+    pub(crate) omitted: Vec<Omission>,
     /// The cached result of [`Self::length_fault`].
     length_fault: OnceLock<Option<LengthFault>>,
     /// Whether the source was read from a file without a trailing SHA-256.
@@ -270,7 +270,9 @@ impl Source {
                 opened => return opened,
             },
         };
-        Ok(Self { is_newest_wanted: true, ..open(&backup)? })
+        let mut source = Self { is_newest_wanted: true, ..open(&backup.location)? };
+        source.omitted.extend(backup.omission);
+        Ok(source)
     }
 
     /// Opens a file, an object or a pipe, decrypting and unpacking it first if necessary.
@@ -305,7 +307,7 @@ impl Source {
         options: &SourceOptions<'_>,
     ) -> Result<Self, Failure> {
         let point = options.selected_point(context)?.unwrap_or_default();
-        let TemporaryArchive { archive, directory, lacks_hash } =
+        let TemporaryArchive { archive, directory, lacks_hash, omission } =
             import_for_restore(context, objects, &point, options.spool)?;
         let base = ArchivePoint::open(
             context,
@@ -314,7 +316,10 @@ impl Source {
             &point,
             options.auth_policy,
         )?;
-        Ok(Self { lacks_hash, _temporary: Some(directory), ..Self::from_archive(path, base) })
+        let mut source =
+            Self { lacks_hash, _temporary: Some(directory), ..Self::from_archive(path, base) };
+        source.omitted.extend(omission);
+        Ok(source)
     }
 
     /// Whether the source is a temporary archive that was built for this command.
@@ -323,10 +328,10 @@ impl Source {
     }
 
     fn from_unpacked(path: &Path, unpacked: ExtractedDatabase) -> Result<Self, Failure> {
-        let ExtractedDatabase { file, entry } = unpacked;
+        let ExtractedDatabase { file, entry, omitted } = unpacked;
         let Some(entry) = entry else { return Self::from_file(path, file) };
         let path = PathBuf::from(format!("{}#{entry}", path.display()));
-        Ok(Self { bundle_entry: Some(entry), ..Self::from_file(&path, file)? })
+        Ok(Self { bundle_entry: Some(entry), omitted, ..Self::from_file(&path, file)? })
     }
 
     /// Opens an uncompressed file as a snapshot or, if it has no SHA-256, as a db file.

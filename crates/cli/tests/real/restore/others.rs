@@ -228,6 +228,84 @@ fn detects_incomplete_etcdbrctl_backup() {
     let to = format!("--to-revision={}", druid.last);
     let told = failed(6, restore_alone(druid.path(), &sites, &[&to]));
     assert!(told.contains("cannot restore revision"), "{told}");
+
+    // The revisions after the hole are an omission, unless the user selects a point before it.
+    let export = druid.path().join("export.db");
+    let check = || {
+        failed(4, restore_alone(druid.path(), &sites, &[]));
+        failed(4, restore_alone(druid.path(), &sites, &["--to-time=2026-09-23T00:00:00Z"]));
+        failed(4, ["archive", "export", from, export.to_str().unwrap()]);
+        failed(4, ["archive", "import", from, archive]);
+        for consent in ["--accept-loss", &format!("--to-revision={until}")] {
+            done(restore_alone(druid.path(), &sites, &["--dry-run", consent]));
+        }
+    };
+    let last = druid.object(1);
+    check();
+    // So are those in a file with an unknown compression.
+    fs::rename(&last, last.with_extension("lz4")).unwrap();
+    check();
+}
+
+/// Saves two snapshots, and returns their bytes. The key `k` has the values `old` and `new`.
+fn old_and_new_snapshot() -> [Vec<u8>; 2] {
+    let (cluster, directory) =
+        (Cluster::start(Version::LATEST, Members(1)), tempfile::tempdir().unwrap());
+    ["old", "new"].map(|value| {
+        let path = directory.path().join(value);
+        cluster.etcdctl(["put", "k", value]);
+        cluster.etcdctl(["snapshot", "save", path.to_str().unwrap()]);
+        fs::read(path).unwrap()
+    })
+}
+
+/// A bundle or a backup folder never yields an older state than one of its files has.
+#[test]
+fn a_newer_snapshot_is_used_or_refused_and_never_skipped() {
+    let [old, new] = old_and_new_snapshot();
+    let bare = |snapshot: &[u8]| snapshot[..snapshot.len() - 32].to_vec();
+    let sealed = b"age-encryption.org/v1\n-> X25519 ".to_vec();
+    let first = "snapshot_2026-01-01_000000.db";
+    // The files, whether they are in a tar, and the revision of the export unless it is refused.
+    for (files, is_tar, revision) in [
+        (vec![("a.db", old.clone()), ("b.db.gz", gzip(&new))], true, None),
+        (
+            vec![("a.db", bare(&old)), ("b.db.gz", gzip(&new)), ("log.gz", gzip(b"text"))],
+            true,
+            Some(3),
+        ),
+        (vec![("a.db", old.clone()), ("b.db.age", sealed)], true, None),
+        (vec![("a.db", old.clone()), ("db", bare(&new))], true, None),
+        (vec![("a.db", new.clone()), ("db", bare(&old))], true, Some(3)),
+        (
+            vec![(first, old.clone()), ("snapshot_2026-01-02_000000.db.gz", gzip(&new))],
+            false,
+            Some(3),
+        ),
+        (vec![(first, old.clone()), ("manual-2026-01-02.db", new.clone())], false, None),
+        (vec![(first, old.clone()), ("notes-2026-01-02.txt", b"text".to_vec())], false, Some(2)),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+        fs::create_dir(path("folder")).unwrap();
+        for (name, bytes) in &files {
+            fs::write(path(&format!("folder/{name}")), bytes).unwrap();
+        }
+        let mut tar = std::process::Command::new("tar");
+        tar.args(["-cf", &path("bundle.tar"), "-C", &path("folder")]);
+        assert!(tar.args(files.iter().map(|(name, _)| name)).status().unwrap().success());
+        let (source, export) =
+            (path(if is_tar { "bundle.tar" } else { "folder" }), path("export.db"));
+        let Some(revision) = revision else {
+            failed(4, ["archive", "export", &source, &export]);
+            let chosen = format!("{source}{}{}", if is_tar { "#" } else { "/" }, files[0].0);
+            done(["archive", "export", &chosen, &export]);
+            continue;
+        };
+        done(["archive", "export", &source, &export, "--bump-revision=0"]);
+        let status: Value = serde_json::from_str(&done(["status", &export, "-w=json"])).unwrap();
+        assert_eq!(status["revision"], revision, "{:?}", files[1].0);
+    }
 }
 
 /// k3s zips its snapshots, others compress them.

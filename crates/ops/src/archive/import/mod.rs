@@ -99,8 +99,13 @@ pub fn run(context: &Context, options: &ImportOptions) -> Result<Option<Outcome>
         objects.names.retain(|it| it.last <= to);
     }
     let sets = SnapshotChain::all(&objects.names);
-    if sets.is_empty() {
-        return Err(set_failure(&objects.store, &ChainError::NoFullSnapshot));
+    let newest =
+        sets.last().ok_or_else(|| set_failure(&objects.store, &ChainError::NoFullSnapshot))?;
+    if let (None, Some(unreachable)) = (options.to_revision, objects.describe_unreachable(newest)) {
+        let last = newest.last_revision().to_string();
+        return Err(Failure::refused(format!("data would be lost: {unreachable}"))
+            .remedy(format!("add the missing file to the backups, or import the earlier revisions with --to-revision {last}"))
+            .or_again_with(["--to-revision", &last], "import the revisions before the gap"));
     }
     let (archive, spool) = open_destination(context, options)?;
     context.show(&plan_text(&sets));

@@ -215,6 +215,11 @@ impl PlainSnapshots {
                     }
                     opened => opened?,
                 };
+                if let Some(omission) = source.omitted.first() {
+                    return Err(Failure::refused(omission.description.clone()).remedy(
+                        "unpack the file, and import the snapshots or the entry that you need",
+                    ));
+                }
                 let members = source.backend()?.facts()?.members;
                 let members: BTreeSet<_> = members.iter().map(|it| it.id).collect();
                 // Snapshots that share a member belong to the same cluster, which keeps its

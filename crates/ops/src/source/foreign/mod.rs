@@ -3,6 +3,7 @@
 pub(crate) mod ingest;
 pub mod objects;
 
+use super::Omission;
 use super::point::explain_time;
 use crate::access::spool::Spool;
 use crate::runtime::context::Context;
@@ -29,6 +30,8 @@ pub(super) struct TemporaryArchive {
     pub directory: TempDir,
     /// Whether the full snapshot that it was built from has no SHA-256.
     pub lacks_hash: bool,
+    /// The changes before the restore point that the backups have, and the archive lacks.
+    pub omission: Option<Omission>,
 }
 
 /// Imports the snapshots that `point` needs into a temporary archive.
@@ -38,7 +41,8 @@ pub(super) fn import_for_restore(
     point: &Selector,
     spool: Option<&Path>,
 ) -> Result<TemporaryArchive, Failure> {
-    let set = choose_chain(context, objects, point)?;
+    let set = choose_chain(objects, point)?;
+    let omission = omission_at(point.at, objects, &set);
     let shared_spool = Spool::new(context, spool, "import.db")?;
     let parent = shared_spool.directory();
     let name = Directory::create(parent).and_then(|spool| spool.private_name("".as_ref()));
@@ -60,7 +64,7 @@ pub(super) fn import_for_restore(
         context.warn(leases_line(leases));
     }
     let lacks_hash = imported.iter().any(|set| set.lacks_hash);
-    Ok(TemporaryArchive { archive, directory, lacks_hash })
+    Ok(TemporaryArchive { archive, directory, lacks_hash, omission })
 }
 
 /// The choices that apply to every imported full snapshot and its delta snapshots.
@@ -117,11 +121,7 @@ pub(crate) fn set_failure(store: &Store, error: &ChainError) -> Failure {
 }
 
 /// Selects the full snapshot and the delta snapshots that `point` needs.
-fn choose_chain(
-    context: &Context,
-    objects: &BrctlBackups,
-    point: &Selector,
-) -> Result<SnapshotChain, Failure> {
+fn choose_chain(objects: &BrctlBackups, point: &Selector) -> Result<SnapshotChain, Failure> {
     if point.has_scope() {
         return Err(Failure::usage(
             "a cluster ID or timeline cannot be selected in etcdbrctl backups",
@@ -150,17 +150,21 @@ fn choose_chain(
             names.retain(|it| it.kind == SnapshotKind::Delta || made(it) <= time.0);
         }
     }
-    let set =
-        SnapshotChain::choose(&names, to).map_err(|error| set_failure(&objects.store, &error))?;
-    if to.is_none()
-        && let Some(lost) = set.unreachable.first()
-    {
-        let missing = set.last_revision().later(1).unwrap_or_default();
-        context.warn(format!(
-            "revision {missing} is missing from the backups, so the changes from \
-             revision {} onward cannot be restored",
-            lost.first
-        ));
-    }
-    Ok(set)
+    SnapshotChain::choose(&names, to).map_err(|error| set_failure(&objects.store, &error))
+}
+
+/// The changes before the position `at` that the backups show, and that `chain` does not reach.
+fn omission_at(at: Position, objects: &BrctlBackups, chain: &SnapshotChain) -> Option<Omission> {
+    let end_ms = chain.deltas.last().unwrap_or(&chain.full).created_secs.saturating_mul(1000);
+    let is_after_chain = match at {
+        Position::Latest => true,
+        Position::Time(time) => time.0 > end_ms,
+        Position::Base | Position::Revision(_) => false,
+    };
+    let description = objects.describe_unreachable(chain).filter(|_| is_after_chain)?;
+    let last = chain.last_revision();
+    let remedy = format!(
+        "Add the missing file to the backups, or select the last complete state with --to-revision {last}"
+    );
+    Some(Omission::new(description, remedy))
 }

@@ -9,7 +9,8 @@ use crate::source::download::unnamed_file;
 use rekindle_archive::{Location, ObjectReader, Store};
 use rekindle_datadir::FileSource;
 use rekindle_import::{
-    DeltaChange, DeltaReader, MAX_UNPACKED_BYTES, SnapshotName, UnpackError, copy_snapshot,
+    DeltaChange, DeltaReader, MAX_UNPACKED_BYTES, SnapshotChain, SnapshotName, UnpackError,
+    copy_snapshot,
 };
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
@@ -30,6 +31,8 @@ pub(crate) struct BrctlBackups {
     pub store: Store,
     /// The full and delta snapshots.
     pub names: Vec<SnapshotName>,
+    /// The objects that are named like snapshots, but have an unknown extension.
+    pub unsupported: Vec<SnapshotName>,
 }
 
 impl BrctlBackups {
@@ -52,7 +55,26 @@ impl BrctlBackups {
         let store = store.clone().read_only().open(context, location)?;
         let listed = store.list("")?;
         let names: Vec<_> = listed.iter().filter_map(|it| SnapshotName::parse(&it.name)).collect();
-        Ok((!names.is_empty()).then_some(Self { store, names }))
+        let others = listed.iter().filter(|object| SnapshotName::parse(&object.name).is_none());
+        let unsupported = others.filter_map(|object| {
+            let stem = object.name.rsplit('/').next()?.split('.').next()?;
+            Some(SnapshotName { name: object.name.clone(), ..SnapshotName::parse(stem)? })
+        });
+        let unsupported = unsupported.collect();
+        Ok((!names.is_empty()).then_some(Self { store, names, unsupported }))
+    }
+
+    /// Describes the revisions after the end of `chain` that cannot be read; `None` if the backups show none.
+    pub(crate) fn describe_unreachable(&self, chain: &SnapshotChain) -> Option<String> {
+        let end = chain.last_revision();
+        let unsupported = || self.unsupported.iter().filter(|object| object.last > end);
+        let last = chain.unreachable.iter().chain(unsupported()).map(|object| object.last).max()?;
+        let next = end.later(1)?;
+        let cause = match unsupported().min_by_key(|object| object.last) {
+            Some(object) => format!("{} has an unknown extension", object.name),
+            None => format!("the delta snapshot with revision {next} is missing"),
+        };
+        Some(format!("{cause}, so {} cannot be restored", text::revision_range(next, last)))
     }
 }
 
