@@ -20,6 +20,15 @@ use std::time::Instant;
 /// did not bump its revision, so their `restore` declines the bump.
 const RECORDED_WITHOUT_BUMP: [&str; 4] = ["archives", "histories", "names", "on-host"];
 
+/// Version 0.4 and earlier wrote this key without its lease, and without being asked to.
+const RECORDED_LEASED_KEY: &str = " /app/leased ";
+
+/// The steps that skip a key which was written again. Version 0.4 and earlier exited with 0.
+const RECORDED_WITH_CONFLICT: [&str; 2] = [
+    "undo deletions --prefix /app/ --yes ",
+    "put-back plain@7 /app/0 /app/1 --as raw --until 2025-06-10T13:00:00Z --yes ",
+];
+
 /// The fields and types in a command's output.
 fn shape(format: &str, output: &str) -> BTreeSet<String> {
     let kind = |text: &str| if text.parse::<f64>().is_ok() { "number" } else { "text" };
@@ -169,6 +178,13 @@ fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch
         if RECORDED_WITHOUT_BUMP.contains(&session) && line.split(' ').any(|word| word == "restore")
         {
             command.arg(KEEP_REVISION);
+        }
+        if line.starts_with("put-back ") && line.contains(RECORDED_LEASED_KEY) {
+            command.arg("--drop-leases");
+        }
+        let mut step = step.clone();
+        if step["exit"] == 0 && RECORDED_WITH_CONFLICT.iter().any(|start| line.starts_with(start)) {
+            step["exit"] = 1.into();
         }
         if expects_no_pitr_window(&step) {
             command.arg("--pitr-window=0");
