@@ -4,11 +4,11 @@
 //! Source: etcd `server/etcdserver/apply/auth.go`, `server/auth/store.go` and
 //! `server/auth/range_perm_cache.go`.
 
-use super::Undecided;
 use super::accounts::{Accounts, Permission, permissions};
 use super::change::{Change, Pairs};
 use super::needs::{Need, Right};
 use super::request::{End, Request, Span, repeated, span};
+use super::{HashPassword, Undecided};
 use crate::user::{ROOT, USER_ROLE, has_root_role};
 use crate::version::Line;
 
@@ -16,7 +16,7 @@ use crate::version::Line;
 pub(crate) type LeasedKeys<'a> = &'a dyn Fn(i64) -> Result<Vec<&'a [u8]>, Undecided>;
 
 /// The state that decides whether etcd executes a request at all.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Access {
     pub has_alarm: bool,
     /// Whether authentication is or may be on.
@@ -30,6 +30,7 @@ pub(crate) struct Access {
     pub as_of: u64,
     /// The release line that wrote the database, if it is known.
     pub line: Option<Line>,
+    pub hasher: HashPassword,
 }
 
 impl Access {
@@ -116,7 +117,13 @@ impl Access {
     fn accounts(&self) -> Result<Accounts<'_>, Undecided> {
         let (users, roles) =
             self.users.as_ref().zip(self.roles.as_ref()).ok_or(Undecided::Permission)?;
-        Ok(Accounts { users, roles, is_auth_on: self.is_auth_on, line: self.line })
+        Ok(Accounts {
+            users,
+            roles,
+            is_auth_on: self.is_auth_on,
+            line: self.line,
+            hasher: self.hasher,
+        })
     }
 
     /// Applies a request that changes users or roles.

@@ -2,9 +2,9 @@
 //!
 //! Source: etcd `server/auth/store.go` and `api/authpb/auth.proto`.
 
-use super::Undecided;
 use super::change::{Change, Pairs};
 use super::request::{Request, Span, bytes, int, repeated, span};
+use super::{HashPassword, Undecided};
 use crate::user::{OPTIONS, PASSWORD, ROOT, USER_ROLE};
 use crate::version::Line;
 use crate::wire::{self, WireFault};
@@ -129,6 +129,7 @@ pub(super) struct Accounts<'a> {
     pub roles: &'a Pairs,
     pub is_auth_on: bool,
     pub line: Option<Line>,
+    pub hasher: HashPassword,
 }
 
 impl Accounts<'_> {
@@ -217,9 +218,8 @@ impl Accounts<'_> {
             [request.caller.request_id, request.index].map(u64::to_be_bytes).concat(),
         );
         let salt = seed.first_chunk().copied().unwrap_or_default();
-        let hash = bcrypt::hash_with_salt(password, cost.unwrap_or(BCRYPT_COST), salt);
-        let hash = hash.map_err(|_| Undecided::Unsupported)?;
-        Ok(hash.format_for_version(bcrypt::Version::TwoA).into_bytes())
+        let hash = (self.hasher)(password, cost.unwrap_or(BCRYPT_COST), salt);
+        hash.map(String::into_bytes).ok_or(Undecided::Unsupported)
     }
 
     fn delete_role(&self, role: &[u8]) -> Result<Vec<Change>, Undecided> {

@@ -1,12 +1,12 @@
 //! Continues an intact database with the entries of its member's WAL.
 
-use super::Undecided;
 use super::access::Access;
 use super::change::Pairs;
 use super::entries::{Log, UnreadableWal, Wal};
 use super::keyspace::{Keyspace, Record};
 use super::replayer::{Leases, Replayer};
 use super::request::Request;
+use super::{HashPassword, Undecided};
 use crate::backend::{Backend, Facts};
 use crate::error::{Error, RecordDamage, RecordFault};
 use crate::ids::RaftIndex;
@@ -115,7 +115,7 @@ impl Replay {
             Some(_) => read_database(backend, &mut keyspace)?,
             None => BTreeMap::new(),
         };
-        let mut replayer = start(&facts, &buckets, &mut keyspace);
+        let mut replayer = start(&facts, &buckets, &mut keyspace, wal.hash_password);
         for request in log.requests(first..end) {
             match replayer.apply(&request) {
                 Ok(effect) => {
@@ -207,6 +207,7 @@ fn start<'a>(
     facts: &Facts,
     buckets: &BTreeMap<Vec<u8>, Pairs>,
     keyspace: &'a mut Keyspace,
+    hasher: HashPassword,
 ) -> Replayer<'a> {
     let revision = facts.revision().get().saturating_add(1);
     keyspace.seek(revision);
@@ -227,6 +228,7 @@ fn start<'a>(
             roles: bucket(schema::AUTH_ROLES),
             as_of: facts.consistent_index.unwrap_or_default().0,
             line: facts.marks.written_by(),
+            hasher,
         },
     }
 }

@@ -17,6 +17,9 @@ const ENTRY_OVERHEAD: usize = 64;
 /// replaces all earlier ones from its index on.
 pub type ReadEntries<'a> = &'a dyn Fn(&mut dyn FnMut(&Entry<'_>)) -> Result<(), RecordsFault>;
 
+/// Computes the bcrypt hash of a password, with a cost and a salt.
+pub type HashPassword = fn(&[u8], u32, [u8; 16]) -> Option<String>;
+
 /// The WAL of a stopped member.
 #[derive(Clone, Copy)]
 pub struct Wal<'a> {
@@ -26,6 +29,8 @@ pub struct Wal<'a> {
     pub state: &'a LogState,
     /// Whether corruption hides entries after the readable ones.
     pub is_corrupt: bool,
+    /// Hashes the passwords that etcd 3.4 writes to its WAL.
+    pub hash_password: HashPassword,
 }
 
 impl Wal<'_> {

@@ -22,7 +22,7 @@ pub(crate) mod request;
 pub(crate) mod transaction;
 
 pub use database::{Outcome, Replay, Stop};
-pub use entries::{ReadEntries, UnreadableWal, Wal};
+pub use entries::{HashPassword, ReadEntries, UnreadableWal, Wal};
 
 /// Why the outcome of an entry cannot be known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

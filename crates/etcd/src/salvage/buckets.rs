@@ -9,6 +9,7 @@ use super::input::SalvageError;
 use super::report::{AuthOutcome, BucketReport, Origin};
 use super::roots::{Root, Roots};
 use crate::ids::RaftIndex;
+use crate::replay::HashPassword;
 use crate::replay::access::Access;
 use crate::replay::change::Change;
 use crate::restore::RebuildError;
@@ -348,7 +349,7 @@ impl Buckets {
 
     /// The alarms and the authentication that a replay starts from. They include the entries up to
     /// the index `as_of`.
-    pub(super) fn access(&self, as_of: u64) -> Access {
+    pub(super) fn access(&self, as_of: u64, hasher: HashPassword) -> Access {
         let certain = |name: &[u8]| {
             self.content(name).filter(|_| self.is_certain(name)).map(|own| own.pairs.clone())
         };
@@ -367,6 +368,7 @@ impl Buckets {
             roles: certain(schema::AUTH_ROLES),
             as_of,
             line: version.map(Version::line),
+            hasher,
         }
     }
 

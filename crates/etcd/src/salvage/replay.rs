@@ -124,7 +124,7 @@ impl Rules {
         Self {
             committed: wal.committed(consistent, &voters),
             consistent: consistent.0,
-            access: buckets.access(consistent.0),
+            access: buckets.access(consistent.0, wal.hash_password),
             last_switch: 0,
         }
     }

@@ -137,7 +137,12 @@ impl WalSummary {
             });
             read.map(drop).map_err(|failure| failure.message.into())
         };
-        work(Wal { entries: &entries, state: &self.state, is_corrupt: self.corruption().is_some() })
+        work(Wal {
+            entries: &entries,
+            state: &self.state,
+            is_corrupt: self.corruption().is_some(),
+            hash_password,
+        })
     }
 
     /// The WAL's corruption, if any. A torn final write after a power failure does not count: it
@@ -148,6 +153,15 @@ impl WalSummary {
             Ending::Complete | Ending::Torn(_) => None,
         }
     }
+}
+
+/// The bcrypt hash of a password, in the form that etcd stores.
+fn hash_password(password: &[u8], cost: u32, salt: [u8; 16]) -> Option<String> {
+    Some(
+        bcrypt::hash_with_salt(password, cost, salt)
+            .ok()?
+            .format_for_version(bcrypt::Version::TwoA),
+    )
 }
 
 /// Reads the WAL files in a directory, up to the first corrupt record.

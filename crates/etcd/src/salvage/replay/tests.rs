@@ -141,7 +141,12 @@ impl Case {
             consistent_index: self.consistent.map(RaftIndex),
             buckets: &self.buckets,
         };
-        let wal = Wal { entries: &entries, state: &state, is_corrupt: false };
+        let wal = Wal {
+            entries: &entries,
+            state: &state,
+            is_corrupt: false,
+            hash_password: |_, _, _| None,
+        };
         let result = replay(&wal, &input, &records).unwrap();
         let got: Vec<_> = result.ranges.iter().flat_map(|s| s.records.clone()).collect();
         let want = want.iter().copied().map(record);
