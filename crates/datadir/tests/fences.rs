@@ -6,7 +6,7 @@
 //! - etcd's data path holds the old data, the new data, or a file.
 //! - Repeating the remaining steps reaches the intended state.
 
-use rekindle_datadir::{Error, Fence, Fenced, Place, RealDisk, fence_at};
+use rekindle_datadir::{Error, Fence, Fenced, ORIGIN_FILE, Place, RealDisk, fence_at};
 use rekindle_testkit::sim_disk::SimDisk;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -212,6 +212,43 @@ fn a_fence_on_the_entire_directory_is_found_after_files_appeared() {
     scenario.check_final_state(&[Undo], "undone");
     let next = Fence::locate(&scenario.disk, &scenario.place, "r2").unwrap();
     assert_eq!(next.exchanged(), Path::new(DATA));
+}
+
+/// A data directory alone, with a separate WAL, and both as mount points.
+fn layouts() -> [Scenario; 3] {
+    [(None, &[][..]), (Some(WAL), &[][..]), (Some(WAL), &[DATA, WAL][..])]
+        .map(|(wal, mounts)| Scenario::new(SimDisk::new(), wal, mounts))
+}
+
+#[test]
+fn each_rollback_keeps_staged_data_that_has_an_origin() {
+    for scenario in layouts() {
+        for name in ["kept-r1", "kept-r1-2"] {
+            scenario.run(&[Put, Stage]).unwrap();
+            let origin = scenario.fence().staged_data_dir().join("member").join(ORIGIN_FILE);
+            scenario.disk.put(&origin, b"{}");
+            scenario.run(&[Undo]).unwrap();
+            let kept = scenario.place.swapped().with_added_extension(name).join("member/snap/db");
+            assert_eq!(scenario.read_file(&kept).unwrap(), b"the new database");
+            assert_eq!(scenario.found().0.unwrap(), b"the old database");
+            assert_eq!(scenario.found().1.unwrap(), b"the old log");
+        }
+    }
+}
+
+#[test]
+fn a_retired_fence_is_put_again_and_keeps_both_old_directories() {
+    for scenario in layouts() {
+        scenario.run(&[Put, Stage, Open]).unwrap();
+        let fence = scenario.fence();
+        let first = scenario.disk.tree(&fence.set_aside());
+        let second = scenario.disk.tree(fence.exchanged());
+        fence.retire(&scenario.disk).unwrap();
+        scenario.run(&[Put]).unwrap();
+        assert_eq!(fence.state(&scenario.disk).unwrap(), Fenced::Yes);
+        assert_eq!(scenario.disk.tree(&fence.set_aside().with_extension("fenced-r1-2")), first);
+        assert_eq!(scenario.disk.tree(&fence.set_aside()), second);
+    }
 }
 
 #[test]
