@@ -20,7 +20,7 @@ pub struct KnownClusters(BTreeMap<String, ClusterId>);
 impl KnownClusters {
     /// Reads the record in `spool`. A missing or unreadable record is empty.
     pub fn read(spool: &Path) -> Self {
-        let text = read_small_text(&spool.join(FILE)).unwrap_or_default();
+        let text = read_small_text(spool.join(FILE)).unwrap_or_default();
         let parse = |line: &str| {
             let (endpoint, cluster) = line.rsplit_once(' ')?;
             Some((endpoint.to_owned(), ClusterId(u64::from_str_radix(cluster, 16).ok()?)))
