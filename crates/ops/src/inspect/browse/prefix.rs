@@ -9,6 +9,7 @@ use super::open::BrowseSource;
 use crate::local_etcd::{self, Selector};
 use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind};
+use crate::source::ArchivePoint;
 use rekindle_browse::{KeyFilter, printable};
 use rekindle_k8s::{Decoder, Prefixes, SYSTEM_NAMESPACE, is_routine, is_transient};
 use std::collections::BTreeSet;
@@ -62,6 +63,10 @@ impl PrefixSearch<'_> {
             Subject::Keys(KeyFilter::Keys(keys)) | Subject::Displayed(keys) => {
                 around(self.source, keys)?
             }
+            Subject::Keys(_) => match self.source.archived().filter(|it| !it.base.is_kubernetes) {
+                Some(point) => find_after_base(point)?,
+                None => find_all(self.source)?,
+            },
             _ => find_all(self.source)?,
         };
         let all = found.all();
@@ -202,30 +207,31 @@ pub(crate) fn display(prefix: &str) -> String {
 /// The prefixes of all clusters in `source`.
 fn find_all(source: &BrowseSource) -> Result<Prefixes, Failure> {
     let mut found = Prefixes::default();
-    match (source, source.archived()) {
-        (BrowseSource::Live(live), _) => if_permitted(live.skim(|page| {
+    if let BrowseSource::Live(live) = source {
+        if_permitted(live.skim(|page| {
             page.iter().for_each(|(key, value)| found.add(key, value));
             found.resource_start(page.last()?.0)
-        }))?,
-        // An API server can have started after the base backup.
-        (_, Some(point)) if !point.base.is_kubernetes => {
-            if point.tail.is_some() {
-                let timelines = [(point.entry.timeline(), point.revision())];
-                let from = point.entry.header.facts.last;
-                point.archive.scan_versions(
-                    &timelines,
-                    from,
-                    |_| true,
-                    |_, kv, _| {
-                        found.add(kv.key, kv.value);
-                    },
-                )?;
-            }
-        }
-        _ => ignore_early_stop(source.for_each_version(&mut |_, kv| {
-            found.add(kv.key, kv.value);
-            Ok(())
-        }))?,
+        }))?;
+    }
+    ignore_early_stop(source.for_each_version(&mut |_, kv| {
+        found.add(kv.key, kv.value);
+        Ok(())
+    }))?;
+    Ok(found)
+}
+
+/// The prefixes of the clusters that have written since the base backup of `point`.
+fn find_after_base(point: &ArchivePoint) -> Result<Prefixes, Failure> {
+    let mut found = Prefixes::default();
+    if point.tail.is_some() {
+        let timelines = [(point.entry.timeline(), point.revision())];
+        let from = point.entry.header.facts.last;
+        point.archive.scan_versions(
+            &timelines,
+            from,
+            |_| true,
+            |_, kv, _| found.add(kv.key, kv.value),
+        )?;
     }
     Ok(found)
 }

@@ -330,7 +330,7 @@ impl<'a> Search<'a> {
         let last = last.map(|last| began.fold(last, Revision::max));
         let is_relevant =
             |gap: &&LogRange| gap.last >= first && last.is_none_or(|last| gap.first <= last);
-        self.history.gaps.iter().filter(is_relevant).cloned().collect()
+        self.history.gaps.iter().filter(is_relevant).copied().collect()
     }
 
     /// Reads the versions from before the deletions, also of the keys that were deleted with them.
