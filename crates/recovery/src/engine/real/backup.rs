@@ -104,13 +104,17 @@ impl Backup {
         }
         let backend = source.backend()?;
         let facts = backend.facts().map_err(Failure::from)?;
-        let (size_max, is_kubernetes) =
-            (max_database_size(&backend), is_kubernetes(&source, &backend).ok());
-        let original = options.copy.then(|| Original::of(&source)).transpose()?;
-        let voters = if options.copy { Vec::new() } else { VotersAt::from_source(&source)? };
-        let missing_key = rekindle_ops::source::at_rest::restore_warning(context, &source);
-        let omissions = source.omissions()?.without_wal();
         let name = path.display().to_string();
+        let common = Self {
+            size_max: max_database_size(&backend),
+            is_kubernetes: is_kubernetes(&source, &backend).ok(),
+            original: options.copy.then(|| Original::of(&source)).transpose()?,
+            voters: if options.copy { Vec::new() } else { VotersAt::from_source(&source)? },
+            missing_key: rekindle_ops::source::at_rest::restore_warning(context, &source),
+            omissions: source.omissions()?.without_wal(),
+            marks: facts.marks,
+            ..Self::new(name.clone(), facts.revision().get())
+        };
         if let SourceKind::Base(base) = &source.kind {
             let location = name.rsplit_once('@').map_or(&*name, |it| it.0);
             let (revision, time) = (base.revision().get(), base.time());
@@ -120,28 +124,16 @@ impl Backup {
                 cluster: Some(base.entry.cluster().0),
                 highest_revision: base.archive.highest_revision()?.get(),
                 is_explicit: names_point(context, options)?,
-                size_max,
-                is_kubernetes,
-                missing_key,
-                omissions,
-                marks: facts.marks,
-                is_salvaged: false,
                 time: Some(time),
                 later_changes: later_changes::describe(context, base),
                 compact_revision: KeepHistory::AsInCluster
                     .compact_revision(&source, &facts)?
                     .map(Revision::get),
                 restore: archive_restore_options(options, location, base),
-                voters,
-                original,
-                file: None,
-                directory: None,
-                _open_file: None,
                 point: Some(Arc::new(source)),
-                kept: None,
+                ..common
             });
         }
-        let revision = facts.revision().get();
         let skip_hash_check = !matches!(source.kind, SourceKind::Snapshot(_));
         let restore = RestoreOptions { skip_hash_check, ..RestoreOptions::default() };
         let SourceKind::DataDir(log) = &source.kind else {
@@ -149,18 +141,7 @@ impl Backup {
             let opened = opened.map_err(|error| Failure::io("opening", &path, &error))?;
             // With this flag, the user wants the snapshot instead of the data of the cluster.
             let is_explicit = options.allow_healthy_cluster;
-            let backup = Self {
-                is_explicit,
-                size_max,
-                is_kubernetes,
-                missing_key,
-                omissions,
-                marks: facts.marks,
-                restore,
-                voters,
-                original,
-                ..Self::new(name, revision)
-            };
+            let backup = Self { is_explicit, restore, ..common };
             // The open file is a plain snapshot, however the source was packed.
             return Ok(opened.into_iter().fold(backup, Self::with_file));
         };
@@ -175,7 +156,7 @@ impl Backup {
         let applied = facts.consistent_index.unwrap_or_default();
         let file = Some(find_database(&path)?);
         let replay = ReplayReport::of(&source)?;
-        let revision = replay.as_ref().map_or(revision, |replay| replay.revision);
+        let revision = replay.as_ref().map_or(common.revision, |replay| replay.revision);
         let unapplied_entries = log.state.beyond(applied);
         let wal_loss = log.loss(&AppliedState::of(&facts));
         let evidence = evidence::of_data_dir(&path, wal.as_deref()).unwrap_or_default();
@@ -183,19 +164,15 @@ impl Backup {
         let directory =
             Some(SourceDataDir { path, wal, unapplied_entries, replay, wal_loss, evidence, etcd });
         // Giving a data directory always means that exactly this data should be restored.
+        let highest_revision = revision;
         Ok(Self {
+            revision,
+            highest_revision,
             is_explicit: true,
-            size_max,
-            is_kubernetes,
-            missing_key,
-            omissions,
-            marks: facts.marks,
             restore,
-            voters,
-            original,
             file,
             directory,
-            ..Self::new(name, revision)
+            ..common
         })
     }
 
