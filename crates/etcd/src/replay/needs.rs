@@ -27,7 +27,7 @@ impl<'a> Request<'a> {
         let mut needs = Vec::new();
         match self.kind {
             Kind::Revoke(id) => {
-                needs.push(Need { right: Right::Lease(id), is_always_checked: true })
+                needs.push(Need { right: Right::Lease(id), is_always_checked: true });
             }
             // A RequestOp has the same operations, numbered from 2.
             Kind::Simple | Kind::Complex(_) => {

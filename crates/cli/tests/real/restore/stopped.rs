@@ -34,7 +34,7 @@ fn a_data_directory_is_a_source() {
 }
 
 #[test]
-fn applies_the_wal_and_warns_of_the_rest() {
+fn applies_the_wal_and_refuses_to_lose_the_rest() {
     let source = Cluster::start(Version::LATEST, Members(1));
     let older = current_database(&source);
     for value in ["1", "2", "3"] {
@@ -45,14 +45,14 @@ fn applies_the_wal_and_warns_of_the_rest() {
     source.member(0).kill();
     std::fs::write(database(source.member(0).data_dir()), older).unwrap();
     let before = listing(source.member(0).data_dir());
-    let (plan, cluster) = restored(source.member(0).data_dir(), &[]);
-    for part in ["will be applied to the database", "reads a past revision", "the WAL will be lost"]
-    {
+    failed(4, restore_alone(source.member(0).data_dir(), &Sites::new(Members(1)), &[]));
+    let (plan, cluster) = restored(source.member(0).data_dir(), &["--allow-wal-loss"]);
+    for part in ["will be applied to the database", "reads a past revision"] {
         assert!(plan.contains(part), "{part} in {plan}");
     }
     assert_eq!(cluster.etcdctl(["get", "a", "--print-value-only"]), "3\n");
     assert_eq!(listing(source.member(0).data_dir()), before);
-    // As the warning advises, the source's own etcd applies the rest at startup.
+    // As the refusal advises, the source's own etcd applies the rest at startup.
     source.member(0).start();
     assert_eq!(source.etcdctl(["get", "a", "--print-value-only"]), "4\n");
 }
