@@ -217,6 +217,15 @@ impl HostStep {
         args.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
+    /// Whether the step keeps other steps waiting until it ends.
+    fn holds_lock(&self) -> bool {
+        // A transfer changes no member, and blocks for good if its coordinator loses power.
+        let is_transfer =
+            matches!(self, Self::Send { .. } | Self::Salvage { .. } | Self::Receive { .. })
+                || matches!(self, Self::Stage { options, .. } if options.built);
+        !is_transfer && !matches!(self, Self::Echo | Self::LastExit | Self::Readyz { .. })
+    }
+
     /// A recovery sends other steps only to a host that has answered its `look`.
     fn part_of(&self) -> PartOf {
         match self {
@@ -432,13 +441,7 @@ pub fn run_step(
     }
     let context = &context.as_part_of(step.part_of());
     let local = member.resolve(context, connect, "recover")?;
-    // A transfer changes no member, and blocks for good if its coordinator loses power.
-    let is_transfer =
-        matches!(step, HostStep::Send { .. } | HostStep::Salvage { .. } | HostStep::Receive { .. })
-            || matches!(step, HostStep::Stage { options, .. } if options.built);
-    let is_check = matches!(step, HostStep::Echo | HostStep::LastExit | HostStep::Readyz { .. });
-    let _lock =
-        (!is_transfer && !is_check).then(|| step_lock::acquire(context, &local)).transpose()?;
+    let _lock = step.holds_lock().then(|| step_lock::acquire(context, &local)).transpose()?;
     if matches!(step, HostStep::Fence { .. } | HostStep::Stage { .. }) {
         local.end_failed_join()?;
     }
@@ -474,17 +477,12 @@ pub fn run_step(
         }
         HostStep::Deliver => Journals::find(context).deliver().ensure_complete(),
         HostStep::Fence { id, chosen, point, participants, prepared, serving } => {
-            let why = format!(
-                "A recovery of the cluster is in progress. If it was interrupted, run `rekindle \
-                 recover --resume {id}` on the host that started it. To roll it back, add \
-                 --rollback."
-            );
             let facts = FenceFacts {
                 chosen: point.as_deref().or(chosen.as_deref()),
                 participants: participants.as_deref(),
                 is_serving: *serving,
             };
-            steps::fence_for(&local, id, &why, facts)?;
+            steps::fence_for(&local, id, &fence_reason(id), facts)?;
             match chosen.as_ref().filter(|_| *prepared) {
                 Some(from) => print_reply(context, &built::adopt(&local, id, from)?),
                 None => Ok(()),
@@ -538,6 +536,14 @@ pub fn run_step(
             print_reply(context, &readiness)
         }
     }
+}
+
+/// The explanation that is written into the fence of the recovery `id`.
+fn fence_reason(id: &str) -> String {
+    format!(
+        "A recovery of the cluster is in progress. If it was interrupted, run `rekindle recover \
+         --resume {id}` on the host that started it. To roll it back, add --rollback."
+    )
 }
 
 fn parse_flag<T: DeserializeOwned>(flag: &str, json: &str) -> Result<T, Failure> {

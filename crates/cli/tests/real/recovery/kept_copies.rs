@@ -1,6 +1,8 @@
 //! Tests of the restored data that is kept because its source can no longer be read.
 
 use crate::harness::{done, exits, failed, rekindle};
+use crate::recovery::all_members::advised;
+use crate::recovery::harness::pasted;
 use crate::recovery::outage::files_with;
 use crate::recovery::scene::Scene;
 use rekindle_testkit::etcd::Host;
@@ -94,7 +96,10 @@ fn the_copy_of_a_deleted_snapshot_is_ranked_by_the_revision_of_that_snapshot() {
     let killed = scene.run(&[&[&*snapshot, "--from=backup", "--resume=r1"][..], &bump].concat());
     assert_eq!(killed.status.code(), None);
     fs::remove_file(scene.path("lie")).unwrap();
-    fs::remove_file(snapshot).unwrap();
+    fs::remove_file(&snapshot).unwrap();
+    let resume = failed(6, recover(&scene, &[&snapshot, "--from=backup", "--resume=r1"]));
+    let advice = advised(&resume, "--from=kept");
+    done(pasted(&format!("{advice} --dry-run"), scene.path("").as_ref()));
     done(recover(&scene, &["--resume=r1", "--rollback"]));
     assert_eq!(files_with(&scene, ".kept-r1").len(), 1);
 

@@ -302,11 +302,14 @@ impl Survey {
                 self.backup = Err(with_recommended_point(goal, failure));
                 continue;
             }
-            let is_needed = (is_named && !goal.all_members())
-                || (is_named && matches!(failure.code, Code::Usage | Code::NotFound))
-                || goal.selects_point;
-            if failure.code == Code::Interrupted || (is_needed && !goal.chooses_kept_copy()) {
+            if failure.code == Code::Interrupted {
                 return Err(failure);
+            }
+            let is_mistyped = matches!(failure.code, Code::Usage | Code::NotFound);
+            let is_needed =
+                goal.selects_point || (is_named && (is_mistyped || !goal.all_members()));
+            if is_needed && !goal.chooses_kept_copy() {
+                return Err(self.with_kept_copy_advice(goal, failure));
             }
             if !is_empty_archive(&failure) {
                 self.unread.push(with_subject("a backup cannot be opened", failure));

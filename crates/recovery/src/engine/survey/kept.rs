@@ -10,6 +10,7 @@ use rekindle_archive::position::Relation;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::suggestion::Suggestion;
 use std::cmp::Reverse;
 
 impl Survey {
@@ -54,10 +55,9 @@ impl Survey {
                     "{} (revision {}) and {} (revision {}) may each have writes that the other lacks",
                     copy.name, copy.revision, backup.name, backup.revision
                 ));
-                let restore = goal.with_source(Some(FROM_KEPT));
                 self.unread.push(failure.remedy(advice!(
                     "choose one:\n  - To restore the kept copy, run ",
-                    restore.purpose("recover the cluster from the kept copy")
+                    restore_command(goal)
                 )));
                 if !is_chosen {
                     return Ok(());
@@ -66,6 +66,17 @@ impl Survey {
         }
         self.backup = Ok(Some(copy));
         Ok(())
+    }
+
+    /// Adds the way to the hosts' newest copy to the failure of the backup that the command names.
+    pub(super) fn with_kept_copy_advice(&self, goal: &Goal, failure: Failure) -> Failure {
+        let Some(copy) = self.kept_copies().into_iter().next() else { return failure };
+        let remedy = advice!(
+            failure.remedy.clone().unwrap_or_else(|| "make the backup readable".into()),
+            format!("\n  - To restore {} instead, run ", copy.name),
+            restore_command(goal)
+        );
+        failure.remedy(remedy)
     }
 
     /// The first of `copies` that its host has verified. A newer one that failed may have further writes.
@@ -93,6 +104,10 @@ impl Survey {
         self.unread.extend(failed.into_iter().map(|(_, failure)| failure));
         Ok(intact)
     }
+}
+
+fn restore_command(goal: &Goal) -> Suggestion {
+    goal.with_source(Some(FROM_KEPT)).purpose("recover the cluster from the kept copy")
 }
 
 /// Whether `copy` has all writes of `backup`. A restore compacts, so often only the cluster ID can show that.
