@@ -2637,8 +2637,8 @@ spec:
             fieldRef:
               fieldPath: metadata.namespace
         - name: REKINDLE_IMAGE
-          value: rekindle:0.4.0
-        image: rekindle:0.4.0
+          value: rekindle:0.5.0
+        image: rekindle:0.5.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:
