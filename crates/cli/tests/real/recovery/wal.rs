@@ -39,13 +39,14 @@ fn cut_power(host: &Host) {
     host.end();
 }
 
-/// The member's database as it is now. etcd commits a change of roles at once, so a test that needs
-/// one in the WAL puts this database back.
+/// The member's database as it is now. A test puts it back, so that all later entries are only in
+/// the WAL. The member may be a learner.
 fn current_database(scene: &Scene, host: &Host) -> Vec<u8> {
     let path = scene.path("older.db");
     done(rekindle([
         "save",
         &path,
+        "--allow-no-quorum",
         "--endpoints",
         &host.client_url,
         "--spool",

@@ -100,7 +100,7 @@ impl Workload {
             11..13 => ("role/add", json!({"name": role})),
             13 => ("role/delete", json!({"role": role})),
             14..16 => {
-                let held = self.send("auth/role/get", &json!({"role": role}))["perm"][0].take();
+                let held = self.send("auth/role/get", &json!({"role": role}))["perm"][0].clone();
                 (
                     "role/revoke",
                     json!({"role": role, "key": held["key"], "range_end": held["range_end"]}),
