@@ -192,7 +192,7 @@ pub struct HostReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fixed_settings: Option<String>,
     /// Restored data that may be the last copy of its source. Releases before 0.5 report none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "restoredCopies", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) copies: Vec<RestoredCopy>,
     /// Whether the member served requests when this recovery stopped it. Releases before 0.5 do not report it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

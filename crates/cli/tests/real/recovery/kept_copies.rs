@@ -76,8 +76,10 @@ fn a_resume_without_the_source_restores_the_staged_copy() {
 #[test]
 fn a_rollback_deletes_the_copies_of_a_member_that_it_can_read() {
     let scene = only_m2_has_data();
-    after_staging(&scene, "exit 1");
+    let staged = scene.path("staged");
+    after_staging(&scene, &format!("touch {staged}; exit 1"));
     failed(1, recover(&scene, &["--resume=r1"]));
+    assert!(fs::exists(staged).unwrap());
     assert_eq!(files_with(&scene, "-r1"), [""; 0]);
 }
 
