@@ -120,8 +120,9 @@ fn restores_only_selected_keys_and_objects() {
     scene.assert_back(&objects, &after);
     let after = scene.records();
     let snapshot = scene.snapshot();
-    let result = done(scene.words(&snapshot, &["cm", "-A", "-l=app=web", "--yes", "-w=json"]));
-    let result: Value = serde_json::from_str(&result).unwrap();
+    // The encrypted object may have the label too.
+    let result = exits(3, scene.words(&snapshot, &["cm", "-A", "-l=app=web", "--yes", "-w=json"]));
+    let result: Value = serde_json::from_str(&result.stdout).unwrap();
     assert_eq!(result["restored"], 2, "{result}");
     assert_eq!(result["items"][0]["result"], "restored");
     scene.assert_back(&["/registry/configmaps/shop/m", "/registry/configmaps/bank/m"], &after);
