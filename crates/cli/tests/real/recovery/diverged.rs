@@ -64,7 +64,7 @@ fn critical(scene: &Scene, host: usize, kind: &str) -> String {
 }
 
 #[test]
-fn a_skipped_write_is_critical_and_a_backup_warns() {
+fn a_skipped_write_is_critical_and_fails_a_backup() {
     for version in [Version::V3_4, Version::LATEST] {
         let scene = Scene::of(Hosts::start(version, Members(3), false), None);
         let endpoint = format!("--endpoints={}", scene.hosts.host(2).client_url);
