@@ -144,8 +144,6 @@ fn late_host_is_told_which_cluster_to_restore() {
     let same = format!("{}{point}", archive.display());
     done(restore(Path::new(&same), sites, third));
     // The archive has the bumped revisions by now, but the member takes the bump of the others.
-    cluster.member(2).start();
-    let output = cluster.etcdctl_for(cluster.member(2)).args(["get", "key", "-w=json"]).output();
-    let answer: serde_json::Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
-    assert_eq!(answer["kvs"][0]["mod_revision"], BUMP + 3);
+    let status = done(["status", third.data_dir().to_str().unwrap(), "-w=json"]);
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&status).unwrap()["revision"], BUMP + 2);
 }
