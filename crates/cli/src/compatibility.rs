@@ -9,12 +9,13 @@ use rekindle_recovery::member::framing::HEARTBEAT;
 use rekindle_recovery::member::{HostReport, MemberIdentity, StagedSummary};
 use serde_json::Value;
 
-const COMMAND_LINES: [&str; 5] = [
+const COMMAND_LINES: [&str; 6] = [
     include_str!("../tests/golden/474910f/command-line.txt"),
     include_str!("../tests/golden/9f43257c/command-line.txt"),
     include_str!("../tests/golden/ba051965/command-line.txt"),
     include_str!("../tests/golden/17d1e281/command-line.txt"),
     include_str!("../tests/golden/e9d252d6/command-line.txt"),
+    include_str!("../tests/golden/72829c65/command-line.txt"),
 ];
 const HOST_REPLIES: [&str; 4] = [
     include_str!("../tests/golden/474910f/host-answers.json"),
@@ -22,10 +23,11 @@ const HOST_REPLIES: [&str; 4] = [
     include_str!("../tests/golden/ba051965/host-answers.json"),
     include_str!("../tests/golden/17d1e281/host-answers.json"),
 ];
-const HOST_CALLS: [&str; 3] = [
+const HOST_CALLS: [&str; 4] = [
     include_str!("../tests/golden/ba051965/host-calls.json"),
     include_str!("../tests/golden/17d1e281/host-calls.json"),
     include_str!("../tests/golden/e9d252d6/host-calls.json"),
+    include_str!("../tests/golden/72829c65/host-calls.json"),
 ];
 
 /// Checks a recorded flag such as `--write-out,-w=table|json`, and returns its current definition.

@@ -177,6 +177,8 @@ fn released_calls_between_hosts_are_read_without_loss() {
     assert!(steps.iter().eq(["etcd", "fence", "look"]), "{steps:?}");
     let steps = steps_read_without_loss("e9d252d6");
     assert!(steps.iter().eq(["etcd", "fence", "history", "look", "readyz"]), "{steps:?}");
+    let steps = steps_read_without_loss("72829c65");
+    assert!(steps.iter().eq(["fence", "history", "look"]), "{steps:?}");
 }
 
 /// Release e9d252d6 added one field to the statements, which it writes only after a fork.

@@ -2,7 +2,7 @@
 
 use crate::compatibility::golden::{self, Release, Scratch, for_each_release};
 use crate::compatibility::schema::{add_schema, elements, fields};
-use crate::compatibility::sessions::differences_of_text;
+use crate::compatibility::sessions::{differences_of_text, replay_in};
 use crate::harness::{Background, DEADLINE};
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -161,9 +161,8 @@ fn released_routes_and_metrics_are_served(release: Release) {
     assert_eq!(golden::lost(&recorded, &current), [""; 0]);
 }
 
-#[test]
-fn the_api_keeps_its_verdicts() {
-    let release = Release::FIFTH;
+/// Starts the agent of `verdicts.yaml`, waits for the recorded verdicts, and then calls `then`.
+fn with_recorded_verdicts(release: Release, then: impl FnOnce(&Agent<'_>)) {
     let (scratch, closed) = (Scratch::new(release), HeldPort::new());
     let cluster = Cluster::start(Version::LATEST, Members(1));
     cluster.etcdctl(["put", "/app/0", "live"]);
@@ -183,6 +182,20 @@ fn the_api_keeps_its_verdicts() {
             (!found.is_empty()).then(|| format!("{path}: {found:#?}"))
         });
     }
+    then(&agent);
+}
+
+#[test]
+fn the_api_keeps_its_verdicts() {
+    with_recorded_verdicts(Release::FIFTH, |_| {});
+}
+
+#[test]
+fn the_api_and_the_commands_for_an_agent_keep_their_output() {
+    with_recorded_verdicts(Release::SIXTH, |agent| {
+        let url = format!("http://{}", agent.address);
+        replay_in(agent.scratch, Release::SIXTH, "agent", &[("{agent}", &url)], |_| {});
+    });
 }
 
 fn released_alerts_keep_their_names(release: Release) {

@@ -53,6 +53,12 @@ impl Release {
         month: "from=2025-09-01T00:00:00Z&to=2025-10-01T00:00:00Z",
         exchanges: 0,
     };
+    pub const SIXTH: Self = Self {
+        directory: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/72829c65"),
+        recorded_at: "17653",
+        month: "from=2025-12-01T00:00:00Z&to=2026-01-01T00:00:00Z",
+        exchanges: 0,
+    };
 
     pub fn text(self, name: &str) -> String {
         fs::read_to_string(Path::new(self.directory).join(name)).unwrap()
@@ -72,7 +78,8 @@ macro_rules! for_each_release {
                 commit_9f43257c: SECOND,
                 commit_ba051965: THIRD,
                 commit_17d1e281: FOURTH,
-                commit_e9d252d6: FIFTH
+                commit_e9d252d6: FIFTH,
+                commit_72829c65: SIXTH
             ],
             $($test),+
         );
@@ -98,11 +105,11 @@ pub fn lost(recorded: &BTreeSet<String>, current: &BTreeSet<String>) -> Vec<Stri
 }
 
 /// Whether a file names paths that must lead into the copy: a pin, a configuration or the record of
-/// a recovery.
+/// a recovery or a replacement.
 fn has_recorded_paths(name: &str) -> bool {
     match name.rsplit_once('.') {
         Some((_, "pin" | "yaml")) => true,
-        Some((stem, "json")) => stem.contains("recover-"),
+        Some((stem, "json")) => stem.contains("recover-") || stem.contains("replace-"),
         _ => false,
     }
 }

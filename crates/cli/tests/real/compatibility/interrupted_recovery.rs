@@ -1,6 +1,6 @@
 //! Hosts on which a released version was recovering or rebuilding a cluster, or has restored one.
 
-use crate::compatibility::golden::{Release, Scratch};
+use crate::compatibility::golden::{Release, Scratch, for_each_release};
 use crate::compatibility::schema::{elements, fields};
 use crate::compatibility::sessions::{add_words, differences_of_output};
 use crate::harness::{BINARY, Background, CleanEnv, DEADLINE, done, told};
@@ -27,8 +27,10 @@ const REPLACE_SYSTEM_DIRECTORIES: &str = "
         [ ! -e root$directory ] || cp -r root$directory/. $directory
     done";
 /// The programs that the recorded configuration and the recorded recovery name.
-const SCRIPTS: [(&str, &str); 3] = [
+const SCRIPTS: [(&str, &str); 4] = [
     ("ssh", "exec sh -c \"$2\""),
+    // A fresh host has none of the other members' processes.
+    ("ssh-fresh", "exec unshare --pid --fork --mount-proc sh -c \"$2\""),
     (
         "start-etcd",
         "setsid etcd --name m1 --data-dir \"$HOME/disk/etcd\" \
@@ -97,8 +99,23 @@ impl RecordedHost {
 
     fn start_etcd(&self) {
         done(self.command("start-etcd"));
+        self.wait_until_healthy("127.0.0.1:2379");
+    }
+
+    /// Starts the members with these numbers, on a copy that has the data of several hosts.
+    fn start_members(&self, numbers: &[Value]) {
+        for number in numbers {
+            done(self.command("sh").args(["member.sh", "start", number.as_str().unwrap()]));
+        }
+        for number in numbers {
+            self.wait_until_healthy(&format!("127.0.0.1:2{}379", number.as_str().unwrap()));
+        }
+    }
+
+    fn wait_until_healthy(&self, endpoint: &str) {
         let deadline = Instant::now() + DEADLINE;
-        let health = || self.command("etcdctl").args(["endpoint", "health"]).output().unwrap();
+        let args = ["endpoint", "health", "--endpoints", endpoint];
+        let health = || self.command("etcdctl").args(args).output().unwrap();
         while !health().status.success() {
             assert!(poll_again(deadline), "{}", self.etcd_log());
         }
@@ -140,7 +157,7 @@ fn run_steps(host: &RecordedHost, case: &Value) {
 
 #[test]
 fn a_released_recovery_is_resumed_by_its_id() {
-    for release in [Release::FOURTH, Release::FIFTH] {
+    for release in [Release::FOURTH, Release::FIFTH, Release::SIXTH] {
         for case in release.list("sessions/resume.json") {
             replay(release, &case);
         }
@@ -149,17 +166,16 @@ fn a_released_recovery_is_resumed_by_its_id() {
 
 #[test]
 fn a_released_recovery_is_rolled_back_by_its_id() {
-    for release in [Release::FOURTH, Release::FIFTH] {
+    for release in [Release::FOURTH, Release::FIFTH, Release::SIXTH] {
         for case in release.list("sessions/rollback.json") {
             replay(release, &case);
         }
     }
 }
 
-#[test]
-fn a_released_restore_note_becomes_a_history_record() {
-    let case = &Release::FOURTH.list("sessions/restore-note.json")[0];
-    let host = replay(Release::FOURTH, case);
+fn a_released_restore_note_becomes_a_history_record(release: Release) {
+    let case = &release.list("sessions/restore-note.json")[0];
+    let host = replay(release, case);
     let records = files(&host.scratch.path("archive/records/_history"));
     let [record] = &records[..] else { panic!("{records:?}") };
     let record: Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
@@ -168,16 +184,38 @@ fn a_released_restore_note_becomes_a_history_record() {
     }
 }
 
+for_each_release!(
+    [commit_17d1e281: FOURTH, commit_72829c65: SIXTH],
+    a_released_restore_note_becomes_a_history_record
+);
+
 #[test]
 fn a_database_that_a_released_coordinator_built_is_served() {
     replay(Release::FOURTH, &Release::FOURTH.list("sessions/built.json")[0]);
 }
 
-#[test]
-fn a_rebuild_keeps_its_json_and_continues_from_a_released_record() {
-    for case in Release::FIFTH.list("sessions/rebuild.json") {
-        let host = RecordedHost::new(Release::FIFTH, &case);
+/// Runs each case of a session on a host with its own system directories.
+fn replay_with_system(release: Release, session: &str) {
+    for case in release.list(&format!("sessions/{session}.json")) {
+        let host = RecordedHost::new(release, &case);
         host.install_system();
+        host.start_members(elements(&case["members"]));
         run_steps(&host, &case);
     }
+}
+
+#[test]
+fn a_rebuild_keeps_its_json_and_continues_from_a_released_record() {
+    replay_with_system(Release::FIFTH, "rebuild");
+    replay_with_system(Release::SIXTH, "rebuild");
+}
+
+#[test]
+fn a_recovery_continues_with_the_released_settings_of_a_stopped_etcd() {
+    replay_with_system(Release::SIXTH, "stopped");
+}
+
+#[test]
+fn a_released_replacement_continues_and_that_of_a_host_keeps_its_output() {
+    replay_with_system(Release::SIXTH, "replacement");
 }

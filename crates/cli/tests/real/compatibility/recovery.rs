@@ -1,6 +1,6 @@
 //! The JSON of `recover` and `replace` on a cluster of three members.
 
-use crate::compatibility::golden::Release;
+use crate::compatibility::golden::{Release, for_each_release};
 use crate::compatibility::schema::elements;
 use crate::compatibility::sessions::{add_words, differences_of_output};
 use crate::harness::{bare, told};
@@ -18,13 +18,13 @@ fn lost_steps(step: &Value, report: &Value) -> Vec<String> {
     lost.map(|name| format!("the plan lacks the step {name}")).collect()
 }
 
-fn replay(session: &str) {
+fn replay(release: Release, session: &str) {
     let scene = Scene::new(3);
     let directory = scene.path(".");
     let endpoints = scene.hosts.endpoints();
     let [ssh, remote_command] = scene.hosts_reached_by();
     let mut id = String::new();
-    for step in Release::FOURTH.list(&format!("sessions/{session}.json")) {
+    for step in release.list(&format!("sessions/{session}.json")) {
         let member = |field: &str| step[field].as_u64().map(|at| usize::try_from(at).unwrap());
         if let Some(key) = step["put"].as_str() {
             scene.hosts.put(key, "value");
@@ -43,7 +43,7 @@ fn replay(session: &str) {
             let mut command = bare();
             add_words(command.current_dir(&directory), line, &placeholders);
             // The recording has the restored revision, which that version did not bump.
-            if step["values"]["/plan/action"] == "restore" {
+            if step["values"]["/plan/action"] == "restore" && !line.contains("--bump-revision") {
                 command.arg(KEEP_REVISION);
             }
             let output = command.output().unwrap();
@@ -58,12 +58,16 @@ fn replay(session: &str) {
     }
 }
 
-#[test]
-fn recover_keeps_its_json() {
-    replay("recover");
+fn recover_keeps_its_json(release: Release) {
+    replay(release, "recover");
 }
 
-#[test]
-fn replace_keeps_its_json() {
-    replay("replace");
+fn replace_keeps_its_json(release: Release) {
+    replay(release, "replace");
 }
+
+for_each_release!(
+    [commit_17d1e281: FOURTH, commit_72829c65: SIXTH],
+    recover_keeps_its_json,
+    replace_keeps_its_json
+);

@@ -84,7 +84,7 @@ fn an_interrupted_exchange_is_resumed(release: Release) {
     }
 }
 
-// The journals of e9d252d6 have the format of 17d1e281.
+// The journals of later releases have the format of 17d1e281.
 for_each_release!(
     [commit_474910f: FIRST, commit_9f43257c: SECOND, commit_ba051965: THIRD, commit_17d1e281: FOURTH],
     an_interrupted_restore_is_rolled_back,

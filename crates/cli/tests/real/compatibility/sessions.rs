@@ -6,6 +6,7 @@ use crate::harness::{BINARY, Background, DEADLINE};
 use crate::restore::command::KEEP_REVISION;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::stores::S3Server;
 use rekindle_testkit::{HeldPort, Version};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -117,11 +118,18 @@ pub fn differences_of_text(step: &Value, stdout: &str) -> Vec<String> {
 
 /// Runs a command that has no end until it has printed all recorded fields.
 fn differences_of_stream(step: &Value, mut command: Command) -> Vec<String> {
-    let mut running =
-        Background(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
-    let (stdout, (send, lines)) = (BufReader::new(running.0.stdout.take().unwrap()), channel());
+    let (reader, writer) = std::io::pipe().unwrap();
+    if step["log"] == true {
+        command.stdout(Stdio::null()).stderr(writer);
+    } else {
+        command.stdout(writer).stderr(Stdio::null());
+    }
+    let _running = Background(command.spawn().unwrap());
+    // The command holds the pipe open, which would hide an early exit.
+    drop(command);
+    let (send, lines) = channel();
     std::thread::spawn(move || {
-        stdout.lines().map_while(Result::ok).try_for_each(|it| send.send(it))
+        BufReader::new(reader).lines().map_while(Result::ok).try_for_each(|it| send.send(it))
     });
     let (deadline, mut output) = (Instant::now() + DEADLINE, String::new());
     while !lost_fields(step, &output).is_empty()
@@ -155,44 +163,64 @@ fn expects_no_pitr_window(step: &Value) -> bool {
         && step["values"].is_object()
 }
 
-fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch {
-    let endpoint = cluster.map_or("", |cluster| cluster.member(0).client_url());
-    let (scratch, closed, etcd) =
-        (Scratch::new(release), HeldPort::new(), Version::LATEST.binary("etcd"));
+/// Adapts a step that has recorded a default which was changed on purpose.
+fn ask_for_earlier_defaults(session: &str, line: &str, step: &mut Value, command: &mut Command) {
+    if RECORDED_WITHOUT_BUMP.contains(&session) && line.split(' ').any(|word| word == "restore") {
+        command.arg(KEEP_REVISION);
+    }
+    if line.starts_with("put-back ") && line.contains(RECORDED_LEASED_KEY) {
+        command.arg("--drop-leases");
+    }
+    if step["exit"] == 0 && RECORDED_WITH_CONFLICT.iter().any(|start| line.starts_with(start)) {
+        step["exit"] = 1.into();
+    }
+    if expects_no_pitr_window(step) {
+        command.arg("--pitr-window=0");
+    }
+}
+
+/// Runs a session in `scratch`. `prepare` takes each step that is no command of Rekindle.
+pub fn replay_in(
+    scratch: &Scratch,
+    release: Release,
+    session: &str,
+    more_placeholders: &[(&str, &str)],
+    prepare: impl Fn(&Value),
+) {
+    let (closed, etcd) = (HeldPort::new(), Version::LATEST.binary("etcd"));
     let placeholders = [
         ("{dir}", scratch.root()),
         ("{golden}", release.directory),
-        ("{endpoint}", endpoint),
         ("{etcd}", etcd.to_str().unwrap()),
         ("{closed}", &format!("http://127.0.0.1:{}", closed.number())),
         ("{closed-tls}", &format!("https://127.0.0.1:{}", closed.number())),
     ];
+    let placeholders = [&placeholders, more_placeholders].concat();
     let mut found = Vec::new();
     for step in release.list(&format!("sessions/{session}.json")) {
-        if let Some(line) = step["etcdctl"].as_str() {
-            cluster.unwrap().etcdctl(line.split(' '));
+        let Some(line) = step["run"].as_str() else {
+            prepare(&step);
             continue;
-        }
-        let (line, mut command) = (step["run"].as_str().unwrap(), scratch.rekindle(&[]));
+        };
+        let mut command = scratch.rekindle(&[]);
         add_words(&mut command, line, &placeholders);
-        if RECORDED_WITHOUT_BUMP.contains(&session) && line.split(' ').any(|word| word == "restore")
-        {
-            command.arg(KEEP_REVISION);
-        }
-        if line.starts_with("put-back ") && line.contains(RECORDED_LEASED_KEY) {
-            command.arg("--drop-leases");
-        }
         let mut step = step.clone();
-        if step["exit"] == 0 && RECORDED_WITH_CONFLICT.iter().any(|start| line.starts_with(start)) {
-            step["exit"] = 1.into();
-        }
-        if expects_no_pitr_window(&step) {
-            command.arg("--pitr-window=0");
+        // The sessions of 0.4.0 state these settings themselves.
+        if release.directory != Release::SIXTH.directory {
+            ask_for_earlier_defaults(session, line, &mut step, &mut command);
         }
         let run = if step["exit"].is_null() { differences_of_stream } else { differences };
         found.extend(run(&step, command).iter().map(|difference| format!("{line}: {difference}")));
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch {
+    let endpoint = cluster.map_or("", |cluster| cluster.member(0).client_url());
+    let scratch = Scratch::new(release);
+    replay_in(&scratch, release, session, &[("{endpoint}", endpoint)], |step| {
+        cluster.unwrap().etcdctl(step["etcdctl"].as_str().unwrap().split(' '));
+    });
     scratch
 }
 
@@ -228,18 +256,21 @@ fn released_names_select_and_keep_their_restore_points() {
     replay_on_a_cluster(Release::THIRD, "names");
     replay_on_a_cluster(Release::FOURTH, "names");
     replay_on_a_cluster(Release::FIFTH, "names");
+    replay_on_a_cluster(Release::SIXTH, "names");
 }
 
 #[test]
 fn undo_and_put_back_keep_their_json() {
     replay_on_a_cluster(Release::THIRD, "undo");
     replay_on_a_cluster(Release::FOURTH, "undo");
+    replay_on_a_cluster(Release::SIXTH, "undo");
 }
 
 #[test]
 fn failures_and_suggestions_keep_their_json() {
     replay_on_a_cluster(Release::THIRD, "failures");
     replay_on_a_cluster(Release::FOURTH, "failures");
+    replay_on_a_cluster(Release::SIXTH, "failures");
 }
 
 #[test]
@@ -257,24 +288,64 @@ fn a_host_calls_etcd_for_a_released_coordinator() {
 #[test]
 fn released_history_records_decide_the_same_restore_points() {
     replay(Release::FOURTH, "histories", None);
+    replay(Release::SIXTH, "histories", None);
 }
 
-/// The `loss` in the only file with verification results of the archive `lost`.
+/// The values of a field in the files with an archive's verification results.
+fn stored_results(data: &Path, archive: &str, field: &str) -> Vec<Value> {
+    let read = |file| serde_json::from_slice::<Value>(&std::fs::read(file).unwrap()).unwrap();
+    let results = files(&data.join(archive).join("verified")).into_iter().map(read);
+    results.filter_map(|results| results.get(field).cloned()).collect()
+}
+
+/// The only `loss` in the verification results of the archive `lost`.
 fn stored_loss(data: &Path) -> Value {
-    let results = files(&data.join("lost/verified"));
-    let [results] = &results[..] else { panic!("{results:?}") };
-    serde_json::from_slice::<Value>(&std::fs::read(results).unwrap()).unwrap()["loss"].take()
+    let [loss] = stored_results(data, "lost", "loss").try_into().unwrap();
+    loss
 }
 
 /// Released agents read the results of a later verification too, so the loss keeps its fields.
 #[test]
 fn a_released_loss_is_reported_and_kept() {
-    let scratch = replay(Release::FIFTH, "loss", None);
-    let recorded = stored_loss(&Path::new(Release::FIFTH.directory).join("data"));
-    let current = stored_loss(Path::new(scratch.root()));
-    for (name, value) in fields(&recorded) {
-        assert_eq!(current.get(name), Some(value), "{name}");
+    for release in [Release::FIFTH, Release::SIXTH] {
+        let scratch = replay(release, "loss", None);
+        let recorded = stored_loss(&Path::new(release.directory).join("data"));
+        let current = stored_loss(Path::new(scratch.root()));
+        for (name, value) in fields(&recorded) {
+            assert_eq!(current.get(name), Some(value), "{name}");
+        }
     }
+}
+
+#[test]
+fn a_verification_keeps_the_released_times_of_a_drill_and_of_deleted_files() {
+    let scratch = Scratch::new(Release::SIXTH);
+    let stored = |field| stored_results(Path::new(scratch.root()), "healed", field);
+    let times = || [stored("lastDrillMs"), stored("filesDeletedMs")];
+    let (recorded, passed) = (times(), stored("passed"));
+    scratch.expect(0, &["archive", "verify", "healed", "--identity=identity.txt"]);
+    assert_ne!(stored("passed"), passed);
+    for (recorded, current) in recorded.iter().zip(times()) {
+        assert!(current.contains(&recorded[0]), "{recorded:?} became {current:?}");
+    }
+}
+
+#[test]
+fn undelete_keeps_its_output() {
+    let server = S3Server::minio();
+    let bucket = server.locked_bucket("locked");
+    let variable = |name: &str| &*bucket.variables.iter().find(|pair| pair.0 == name).unwrap().1;
+    let placeholders = [
+        ("{archive}", "s3://locked/etcd"),
+        ("{storage}", &*bucket.endpoint_url),
+        ("{access-key}", variable("AWS_ACCESS_KEY_ID")),
+        ("{secret-key}", variable("AWS_SECRET_ACCESS_KEY")),
+    ];
+    let release = Release::SIXTH;
+    replay_in(&Scratch::new(release), release, "undelete", &placeholders, |step| {
+        let path = format!("/locked/etcd/{}", step["delete"].as_str().unwrap());
+        server.signed_request("DELETE", &path, &[], "");
+    });
 }
 
 /// Most of these need a cloud provider or a pod to show an effect, so this only checks that the binary still knows the names.

@@ -1,7 +1,7 @@
 //! Webhook payloads in every format, and the open alerts that a released agent has saved.
 
 use crate::compatibility::agent::{Agent, RECORDED_WEBHOOKS, recorded_config};
-use crate::compatibility::golden::{self, Release, Scratch};
+use crate::compatibility::golden::{self, Release, Scratch, for_each_release};
 use crate::compatibility::schema::{add_shape, elements, fields};
 use crate::harness::{BINARY, Background, CleanEnv, DEADLINE};
 use rekindle_testkit::HeldPort;
@@ -15,7 +15,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
 /// The releases with recorded webhook payloads.
-const RELEASES: [Release; 4] = [Release::SECOND, Release::THIRD, Release::FOURTH, Release::FIFTH];
+const RELEASES: [Release; 5] =
+    [Release::SECOND, Release::THIRD, Release::FOURTH, Release::FIFTH, Release::SIXTH];
 /// The routing key in the recorded `agent.yaml`.
 const ROUTING_KEY: &str = "golden-routing-key";
 /// The fields whose values receivers act on. All other text is prose or a time.
@@ -176,9 +177,7 @@ fn an_incident_that_a_released_agent_opened_is_resolved() {
     }
 }
 
-#[test]
-fn an_outage_is_reported_with_its_cause() {
-    let release = Release::FOURTH;
+fn an_outage_is_reported_with_its_cause(release: Release) {
     let (scratch, closed) = (Scratch::new(release), HeldPort::new());
     let (server, deliveries) = webhook_server();
     let config = release
@@ -200,3 +199,8 @@ fn an_outage_is_reported_with_its_cause() {
     let is_complete = |sent: Delivery| golden::lost(&recorded, &shape(&sent.body)).is_empty();
     assert!(std::iter::from_fn(next).any(is_complete), "no payload has {recorded:?}");
 }
+
+for_each_release!(
+    [commit_17d1e281: FOURTH, commit_72829c65: SIXTH],
+    an_outage_is_reported_with_its_cause
+);
