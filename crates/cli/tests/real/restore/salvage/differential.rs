@@ -230,7 +230,7 @@ impl Workload {
 
 /// A value of `authUsers`. In etcd 3.4 each member hashes a password with its own salt, which is cut out.
 fn without_salt(version: Version, user: &[u8]) -> Vec<u8> {
-    match user.windows(7).position(|part| part == b"$2a$04$") {
+    match user.windows(4).position(|part| part == b"$2a$") {
         Some(at) if version == Version::V3_4 => [&user[..at], &user[at + 60..]].concat(),
         _ => user.to_vec(),
     }
@@ -266,6 +266,8 @@ fn check_seed(version: Version, seed: u64) {
         older.push(current_database(&cluster));
         workload.round();
     }
+    // A replay of etcd 3.4 hashes passwords at the cost of this one.
+    cluster.etcdctl(["user", "add", &root]);
     for (name, role) in USERS.into_iter().zip(ROLES).chain([(WRITER, WRITER)]) {
         workload.send("auth/user/add", &json!({"name": name, "password": ROOT_PASSWORD}));
         workload.send("auth/role/add", &json!({"name": role}));
