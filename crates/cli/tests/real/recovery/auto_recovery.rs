@@ -428,9 +428,26 @@ fn restored_members_keep_running_until_the_recovery_that_took_over_is_registered
     guards.have(10);
 }
 
-/// Returns every host to its data from before an automatic recovery, and starts the agents.
-/// Also returns the command that restores the recovered cluster, which has ten keys.
-fn return_to_old_data(scene: &Scene) -> (Guards<'_>, Command) {
+#[test]
+fn a_stale_etcd_is_stopped_although_the_old_data_of_the_recovery_remains() {
+    let scene = Scene::new(3);
+    let mut guards = recover_after_images(&scene);
+    let host = scene.hosts.host(2);
+    guards.end(2);
+    scene.hosts.take_down(2, |host| set_back(&scene, host));
+    host.begin();
+    host.wait_until_it_has_data();
+    guards.begin(2);
+    guards.wait(2, "without this host's member");
+    assert!(!host.runs() && host.data_dir.is_file(), "{}", guards.all());
+    // Each host has the directory of the recovery, and this one also has the stale data.
+    assert_eq!(files_with(&scene, ".fenced-").len(), 4);
+    done(guards.command(2, &["replace", "--yes"]).args(scene.reaching()));
+    guards.have(5);
+}
+
+/// Takes each host's [`image`] with five keys. Then loses all disks, and waits for the automatic recovery.
+fn recover_after_images(scene: &Scene) -> Guards<'_> {
     scene.fill(0, 5);
     scene.save();
     shut_down(scene);
@@ -443,6 +460,13 @@ fn return_to_old_data(scene: &Scene) -> (Guards<'_>, Command) {
     scene.hosts.iter().for_each(Host::lose);
     guards.have(5);
     guards.ready();
+    guards
+}
+
+/// Returns every host to its data from before an automatic recovery, and starts the agents.
+/// Also returns the command that restores the recovered cluster, which has ten keys.
+fn return_to_old_data(scene: &Scene) -> (Guards<'_>, Command) {
+    let mut guards = recover_after_images(scene);
     scene.fill(5, 10);
     scene.save();
     let point =
@@ -450,12 +474,8 @@ fn return_to_old_data(scene: &Scene) -> (Guards<'_>, Command) {
 
     (0..3).for_each(|number| guards.end(number));
     scene.hosts.iter().for_each(|host| set_back(scene, host));
-    scene.hosts.iter().for_each(Host::begin);
     (0..3).for_each(|number| guards.begin(number));
     (0..3).for_each(|number| _ = guards.wait(number, "rekindle recover"));
-    // The old data of the automatic recovery is still there, and so is the data that has returned.
-    assert!(!scene.hosts.iter().any(Host::runs), "{}", guards.all());
-    assert_eq!(files_with(scene, ".fenced-").len(), 6, "{}", guards.all());
     // `replace` would fail, because no cluster is available.
     assert!(!guards.all().contains("rekindle replace"), "{}", guards.all());
     let mut recover = guards.command(0, &["recover", "--yes", &point, "--unless-newer"]);
