@@ -1849,6 +1849,10 @@ spec:
                     nullable: true
                     pattern: ^(point|latest)$
                     type: string
+                  acceptLoss:
+                    description: If true, the cluster is restored even if the result
+                      lacks data that the storage visibly has.
+                    type: boolean
                   bumpRevision:
                     description: |-
                       Amount by which the revision is raised, so that clients never see it decrease. 0 keeps the
