@@ -23,7 +23,7 @@ use crate::plan::recover::Voter;
 use crate::remedy::Action;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_archive::position::Relation;
-use rekindle_datadir::{Fence, RealDisk, fence_at};
+use rekindle_datadir::{Fence, Fenced, RealDisk, fence_at};
 use rekindle_etcd::Revision;
 use rekindle_ops::restore::data_dir::{RestoreOptions, RevisionOptions, SafetyCheckOptions};
 use rekindle_ops::restore::journal::Journals;
@@ -100,6 +100,12 @@ impl AutoRecoveryHost<'_> {
                 if self.data_cluster_id().is_some_and(is_new) {
                     self.durable.fenced = None;
                     return self.durable.save(self.context);
+                }
+                // A manual recovery that takes over leaves an empty directory, just before it puts its own fence.
+                let id = self.fence_id(Epoch(epoch));
+                let state = Fence::locate(&RealDisk, &self.local.paths, &id)?.state(&RealDisk)?;
+                if state == Fenced::Opened && self.data_cluster_id().is_none() {
+                    return Ok(());
                 }
                 self.fence(Epoch(epoch))
             }

@@ -414,8 +414,8 @@ fn restored_members_keep_running_until_the_recovery_that_took_over_is_registered
     (0..2).for_each(|number| guards.end(number));
     // m1 has promised to keep etcd stopped, but has no fence, as if `recover` had been faster.
     let host = scene.hosts.host(1);
-    set_back(&scene, host);
-    done(Command::new("sh").args(["-c", r#"rm -r "$0".fenced-*"#]).arg(&host.data_dir));
+    let unfence = r#"rm -rf "$0" "$0".fenced-* "$0".left-out && cp -a "$1" "$0""#;
+    done(Command::new("sh").args(["-c", unfence]).arg(&host.data_dir).arg(image(&scene, host)));
     fs::rename(&key, &hidden).unwrap();
     done(recover);
     guards.begin(1);
