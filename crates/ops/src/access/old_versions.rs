@@ -6,9 +6,7 @@ use crate::runtime::context::{ArchiveUse, Context};
 use crate::runtime::error::Failure;
 use crate::runtime::options::StorageOptions;
 use crate::runtime::text::count;
-use crate::source::Omission;
-use rekindle_archive::{BaseEntry, HiddenObjects, Location, Store};
-use rekindle_etcd::Revision;
+use rekindle_archive::{HiddenObjects, Location, Store};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
@@ -67,30 +65,6 @@ pub fn note(context: &Context, store: &Store) -> Option<String> {
     let hidden = hidden_objects(store)?;
     let advice = recovery_advice(context, "archive list", store.location(), store);
     Some(format!("{}; {advice}", describe(store, &hidden)))
-}
-
-/// The backups that were deleted after the latest restore point, which is the revision `latest`
-/// reached from `base`. The remaining archive is valid, so nothing else shows the loss.
-pub(crate) fn deleted_newer_backups(
-    context: &Context,
-    store: &Store,
-    base: &BaseEntry,
-    latest: Revision,
-) -> Option<Omission> {
-    let deleted = store.deleted_revision_after(base.header.facts.timeline, latest).ok()??;
-    let description = format!(
-        "newer backups were deleted from {}. They reach revision {deleted}, but the remaining \
-         backups end at revision {latest}. The bucket still has the deleted backups",
-        store.location()
-    );
-    let undelete =
-        context.suggest(ShellCommand::rekindle("archive undelete").location(store.location()));
-    let remedy = advice!(
-        "To get the deleted backups, run ",
-        undelete.purpose("recover the deleted and overwritten objects"),
-        advice::alternative(". To only read them, add --old-versions")
-    );
-    Some(Omission::new(description, remedy))
 }
 
 /// Refuses to write to a location whose archive was deleted but can be recovered. [`explain`]

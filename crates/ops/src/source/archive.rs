@@ -8,10 +8,11 @@ use super::disputes::{check_auth_changes_in_log, ensure_undisputed};
 use super::idle::describe_idle_capture;
 use super::point::{explain_time, point_text, source_argument};
 use super::resolution::resolve_point;
-use super::staleness::{check_no_displaced_history, ensure_no_later_data_missing};
+use super::staleness::{
+    check_no_displaced_history, deleted_newer_backups, ensure_no_later_data_missing,
+};
 use super::{Omission, Source};
 use crate::access::key_files::{BackupKind, unlock, with_default_identities};
-use crate::access::old_versions::deleted_newer_backups;
 use crate::runtime::context::{ArchiveUse, Context};
 use crate::runtime::error::Failure;
 use crate::runtime::options::ReadKeyOptions;

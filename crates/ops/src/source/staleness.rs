@@ -7,7 +7,7 @@ use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind};
 use crate::runtime::time::{format_time, now};
 use rekindle_archive::points::{Catalog, Position, Selector, displaced_history};
-use rekindle_archive::{Archive, BaseEntry, base_revision};
+use rekindle_archive::{Archive, BaseEntry, Store, base_revision};
 use rekindle_etcd::Revision;
 use rekindle_os::advice;
 use rekindle_os::command::{Input, ShellCommand};
@@ -61,6 +61,30 @@ pub(super) fn ensure_no_later_data_missing(
             source_argument(location, &left)
         )
     )))
+}
+
+/// The backups that were deleted after the latest restore point, which is the revision `latest`
+/// reached from `base`. The remaining archive is valid, so nothing else shows the loss.
+pub(super) fn deleted_newer_backups(
+    context: &Context,
+    store: &Store,
+    base: &BaseEntry,
+    latest: Revision,
+) -> Option<Omission> {
+    let deleted = store.deleted_revision_after(base.header.facts.timeline, latest).ok()??;
+    let description = format!(
+        "newer backups were deleted from {}. They reach revision {deleted}, but the remaining \
+         backups end at revision {latest}. The bucket still has the deleted backups",
+        store.location()
+    );
+    let undelete =
+        context.suggest(ShellCommand::rekindle("archive undelete").location(store.location()));
+    let remedy = advice!(
+        "To get the deleted backups, run ",
+        undelete.purpose("recover the deleted and overwritten objects"),
+        advice::alternative(". To only read them, add --old-versions")
+    );
+    Some(Omission::new(description, remedy))
 }
 
 /// The command that repairs an archive from a copy.
