@@ -69,7 +69,7 @@ fn refuses_database_above_quota() {
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     let printed = told(&refused);
     assert!(printed.contains("database space exceeded"), "{printed}");
-    assert!(printed.contains("\nwhat to do: add --compact"), "{printed}");
+    assert!(printed.contains("\nwhat to do: set etcd's own --quota-backend-bytes"), "{printed}");
     scene.has(7);
 }
 

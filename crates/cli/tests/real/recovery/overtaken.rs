@@ -5,6 +5,7 @@ use crate::harness::{Logged, done, exits, failed, rekindle};
 use crate::recovery::forked_archive::{advice, finding, save_conflicting, set_back, take_images};
 use crate::recovery::harness::pasted;
 use crate::recovery::scene::Scene;
+use crate::restore::command::KEEP_REVISION;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use std::process::Command;
@@ -159,7 +160,8 @@ fn a_replacement_states_that_a_left_out_member_has_later_writes() {
     let point = scene.path("archive@latest");
     let mut recover = rekindle(["recover", &point, "--allow-healthy-cluster", "--yes"]);
     recover.args(scene.reaching()).args(scene.hosts_reached_by());
-    done(recover.args(["--host=m1", "--host=m2", "--exclude-member=m0"]));
+    // A running cluster can be compared only at revisions that it has not compacted.
+    done(recover.args(["--host=m1", "--host=m2", "--exclude-member=m0", KEEP_REVISION]));
     for key in ["/a", "/b", "/c"] {
         scene.hosts.try_etcdctl_at(&scene.hosts.host(1).client_url, &["put", key, "v"]).unwrap();
     }

@@ -11,6 +11,7 @@ use crate::plan::members::is_quorum;
 use crate::plan::recover::{Continuation, HostFacts, MemberData, continuation};
 use crate::remedy::Action;
 use rekindle_archive::position::Relation;
+use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
@@ -191,8 +192,10 @@ impl Planner<'_> {
             // Nothing in this command says that the source of a kept copy belongs to these members.
             _ if backup.kept.is_some() && backup.cluster != Some(side.data.cluster) => false,
             // Another cluster that shares the backup's first writes was not emptied or set back.
-            Relation::Forked { at: 2.. }
-                if backup.cluster.is_some_and(|id| id != side.data.cluster) =>
+            // Neither was one with a bumped revision, whose shared writes no sample reaches.
+            Relation::Forked { at }
+                if (at > 1 || side.revision.unsigned_abs() >= DEFAULT_BUMP)
+                    && backup.cluster.is_some_and(|id| id != side.data.cluster) =>
             {
                 self.goal.accepts_loss() || (side.is_given_up && !self.is_own_quorum(side))
             }
