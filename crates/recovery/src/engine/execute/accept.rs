@@ -208,7 +208,7 @@ impl Executor<'_> {
     ) -> Result<Outcome, Failure> {
         match plan.kind {
             Kind::Rollback => return self.accept_rollback(plan, expected),
-            Kind::RollbackReplace => return self.accept_put_back(),
+            Kind::RollbackReplace => return self.accept_put_back(expected),
             _ => {}
         }
         let is_current = expected.compare(&self.survey, false) == Match::Yes;
@@ -351,9 +351,8 @@ impl Executor<'_> {
         Ok(Outcome::of(&self.survey, Vec::new()))
     }
 
-    fn accept_put_back(&mut self) -> Result<Outcome, Failure> {
-        let expected = Expected { serving: vec![0], revision: 1, ..Expected::default() };
-        self.wait_for(&expected).map_err(|failure| {
+    fn accept_put_back(&mut self, expected: &Expected) -> Result<Outcome, Failure> {
+        self.wait_for(expected).map_err(|failure| {
             failure.with_progress("the member has its old data again, but does not serve requests")
         })?;
         self.print(&format!(

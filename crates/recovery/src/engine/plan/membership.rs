@@ -272,8 +272,8 @@ impl Planner<'_> {
             .into());
         };
         let steps = vec![Step::PutBack(own.member), Step::StartClients(vec![0])];
-        // The member was not healthy before the replacement, so it need not be healthy afterwards.
-        Ok(Draft::new(Kind::RollbackReplace, steps, Expected::default()))
+        let expected = Expected { serving: vec![0], revision: 1, ..Expected::default() };
+        Ok(Draft::new(Kind::RollbackReplace, steps, expected))
     }
 
     fn ensure_members_are_listed(&self) -> Result<(), Stop> {
