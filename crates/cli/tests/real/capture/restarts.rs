@@ -2,6 +2,7 @@
 
 use crate::capture::harness::{Place, hash, put, revision_of};
 use crate::harness::rekindle;
+use crate::restore::command::KEEP_REVISION;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::{Value, json};
@@ -64,8 +65,9 @@ impl Scene {
     #[track_caller]
     fn restored_hash(&self, flag: &str) -> u64 {
         let target = format!("restored-{}", self.runs.replace(self.runs.get() + 1));
-        let output =
-            self.run(&format!("restore archive {flag} --data-dir {target} --spool restore"));
+        let output = self.run(&format!(
+            "restore archive {flag} --data-dir {target} --spool restore {KEEP_REVISION}"
+        ));
         assert!(output.status.success(), "{flag}: {}", String::from_utf8_lossy(&output.stderr));
         self.json(&format!("hashkv {target}/member/snap/db"))["hash"].as_u64().unwrap()
     }
