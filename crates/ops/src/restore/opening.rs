@@ -14,6 +14,7 @@ use rekindle_archive::{Backlog, Error, JournalContents};
 use rekindle_capture::journals_in;
 use rekindle_client::{AtPeerUrl, Client, Timeouts, TlsFiles, at_peer_url};
 use rekindle_etcd::Revision;
+use rekindle_os::command::quote_for_display;
 use rekindle_protocol::exit::Code;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -89,7 +90,7 @@ pub fn open_for_restore(
         source.is_moved_by_journal = source.last_revision()? != before;
     }
     let SourceKind::Base(point) = &source.kind else { return Ok(source) };
-    let (revision, exact) = (point.revision(), point.timeline_argument());
+    let (revision, exact) = (point.revision(), quote_for_display(&point.timeline_argument()));
     for LaterJournal { directory, last, obstacle } in journals {
         let finding = format!(
             "this host's journal has changes up to revision {last}, but the archive ends at \

@@ -6,7 +6,7 @@ use super::auth::{AuthPolicy, apply_policy, base_before, newer_bases};
 use super::conflicts::check_one_history;
 use super::disputes::{check_auth_changes_in_log, ensure_undisputed};
 use super::idle::describe_idle_capture;
-use super::point::{explain_time, point_text, source_argument};
+use super::point::{explain_time, point_text};
 use super::resolution::resolve_point;
 use super::staleness::{
     check_no_displaced_history, deleted_newer_backups, ensure_no_later_data_missing,
@@ -428,7 +428,7 @@ impl ArchivePoint {
             return self.exact_argument();
         }
         let at = Selector::in_timeline(self.entry.timeline(), Position::Revision(self.revision()));
-        source_argument(self.archive.store().location(), &at)
+        format!("{}@{}", self.archive.store().location(), point_text(&at))
     }
 
     /// Refuses to choose between the newest points of two archives if each has writes of one cluster

@@ -68,6 +68,11 @@ impl Omissions {
         self
     }
 
+    /// Whether the result lacks nothing.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// One description for each omission.
     pub fn descriptions(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|omission| omission.description.clone())
@@ -78,7 +83,7 @@ impl Omissions {
     /// # Errors
     /// A refusal that lists each omission with its remedy.
     pub fn ensure_accepted(&self, accept_loss: bool) -> Result<(), Failure> {
-        if accept_loss || self.0.is_empty() {
+        if accept_loss || self.is_empty() {
             return Ok(());
         }
         let is_wal_only = self.0.iter().all(|omission| omission.is_in_wal);

@@ -61,7 +61,8 @@ fn runbook_commands_recover_the_cluster() {
         let own = format!("--name={}", member.name());
         let command = commands.iter().find(|command| command.contains(&own)).unwrap();
         let data_dir = format!("--data-dir={}", member.data_dir().display());
-        let line = command.replace("--data-dir=DATA-DIR", &data_dir).replace("@POINT", "@latest");
+        // The members have a later write, which only a chosen point gives up.
+        let line = command.replace("--data-dir=DATA-DIR", &data_dir).replace("@POINT", "@2");
         let mut bash = Command::new("/bin/bash");
         // There is no terminal for the confirmation.
         bash.args(["-c", &format!("{line} --yes")])

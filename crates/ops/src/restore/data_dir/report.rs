@@ -207,7 +207,8 @@ impl PlanFormatter<'_> {
                 "clients may miss changes. The old cluster had already reached revision {highest}. Its clients will get no changes until the restored cluster reaches that revision. To prevent this, use a larger --bump-revision"
             ));
         }
-        if let Some((data_dir, seen)) = self.newer_data_dir() {
+        if let Some((data_dir, seen)) = self.newer_data_dir().filter(|_| self.omissions.is_empty())
+        {
             warnings.push(format!(
                 "{data_dir} is at revision {seen}, which is newer than this backup (revision {}). \
                  If the existing data is intact, you may not need a restore. Before you restore, check it with `{}`",
