@@ -10,7 +10,7 @@ use crate::runtime::options::ConnectOptions;
 use crate::runtime::time::now;
 use crate::source::{ArchivePoint, Omission, Source, SourceKind, SourceOptions};
 use rekindle_archive::points::Position;
-use rekindle_archive::{Backlog, Error, JournalContents};
+use rekindle_archive::{Backlog, Error, JournalContents, JournalEntry};
 use rekindle_capture::journals_in;
 use rekindle_client::{AtPeerUrl, Client, Timeouts, TlsFiles, at_peer_url};
 use rekindle_etcd::Revision;
@@ -111,6 +111,27 @@ pub fn open_for_restore(
     Ok(source)
 }
 
+/// The last revision that this host's journals have of the point's cluster, if the archive lacks it.
+pub(super) fn unarchived_revision(
+    context: &Context,
+    point: &ArchivePoint,
+    spool: Option<&Path>,
+) -> Option<Revision> {
+    let own = journals_of(context, point, spool).map(|(_, newest)| newest.last);
+    own.max().filter(|last| *last > point.revision() && point.describe_later_changes().is_none())
+}
+
+/// The directory and the newest entry of each journal that this host has of the point's cluster.
+fn journals_of(
+    context: &Context,
+    point: &ArchivePoint,
+    spool: Option<&Path>,
+) -> impl Iterator<Item = (PathBuf, JournalEntry)> + use<> {
+    let cluster = point.entry.cluster();
+    let all = host_spools(context, spool).into_iter().flat_map(|spool| journals_in(&spool));
+    all.filter(move |(_, newest)| newest.source.cluster == cluster)
+}
+
 /// The journals on this host that continue the restore point, if their cluster is down.
 fn later_journals(
     context: &Context,
@@ -122,13 +143,9 @@ fn later_journals(
     if source.is_temporary() || !is_open_ended {
         return Ok(Vec::new());
     }
-    let spools = host_spools(context, spool);
-    let mut found: Vec<_> = spools.iter().flat_map(|spool| journals_in(spool)).collect();
     // After a revert of the hosts, later writes can have lower revisions.
-    found.retain(|(_, newest)| {
-        newest.source.cluster == point.entry.cluster()
-            && (newest.last > point.revision() || newest.state_at > point.time())
-    });
+    let found = journals_of(context, point, spool)
+        .filter(|(_, newest)| newest.last > point.revision() || newest.state_at > point.time());
     let mut later = Vec::new();
     for (directory, newest) in found {
         let obstacle = match compare(point, &directory, newest.last) {

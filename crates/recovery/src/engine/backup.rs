@@ -22,7 +22,7 @@ pub(crate) struct Backup {
     pub revision: i64,
     /// The cluster ID. Only an archive has one.
     pub cluster: Option<u64>,
-    /// The highest revision known to the source's archive, or the source's own revision.
+    /// The highest revision known to the source, and to its archive or else to this host's.
     pub highest_revision: i64,
     /// Whether the user selected this exact source, so that it takes precedence over the hosts'
     /// data.

@@ -64,7 +64,7 @@ fn describe_job(context: &Context, cluster: &Cluster, job: &Job) -> String {
         text += &format!(", {}", job.location);
     }
     if job.name == "base" && cluster.capture.bases == rekindle_config::Capture::AUTO {
-        text += "\nauto: also runs after about 3 million revisions. On etcd 3.4, runs every hour";
+        text += "\nauto: also runs after about 3 million revisions. On etcd 3.4 without metrics, runs every hour";
     }
     text + &drill_note(context, cluster, &job.name).unwrap_or_default()
 }

@@ -53,7 +53,9 @@ fn lost_cluster(members: usize, host: &str) -> (Scene, String) {
 #[test]
 fn restore_delivers_a_journal_and_names_the_point_for_every_host() {
     let (scene, latest) = lost_cluster(3, "m1");
-    done(restore(&scene, 0, &latest, &[]));
+    // The first host must not advise a point that lacks another host's journal.
+    let first = done(restore(&scene, 0, &latest, &[]));
+    assert!(!first.split("next:").nth(1).unwrap().contains('@'), "{first}");
     let point = printed_point(&scene, &exits(0, restore(&scene, 1, &latest, &[])).stderr);
     for host in [0, 2] {
         done(restore(&scene, host, &point, &[]));
@@ -141,8 +143,36 @@ fn the_newest_backup_does_not_replace_newer_data_unasked() {
     scene.hosts.host(0).end();
     let refused = exits(4, restore(&scene, 0, &scene.path("archive"), &[])).stderr;
     done(restore(&scene, 0, &printed_point(&scene, &refused), &[]));
+    // A bump is no write, so the restore can be repeated.
+    done(restore(&scene, 0, &scene.path("archive"), &[]));
     scene.hosts.host(0).begin();
     scene.has(5);
+}
+
+/// The archive shows the revisions of an earlier restore, which neither the file nor the empty disk does.
+#[test]
+fn a_snapshot_is_bumped_above_the_revisions_of_the_configured_archive() {
+    let scene = Scene::new(1);
+    let (host, snapshot) = (scene.hosts.host(0), scene.path("snapshot.db"));
+    let revision =
+        || scene.hosts.etcdctl_json(&["get", "/"])["header"]["revision"].as_i64().unwrap();
+    scene.fill(0, 5);
+    scene.hosts.etcdctl(&["snapshot", "save", &snapshot]);
+    let mut seen = revision();
+    for is_by_hand in [true, true, false] {
+        host.lose();
+        if is_by_hand {
+            done(restore(&scene, 0, &snapshot, &[]));
+            host.begin();
+        } else {
+            done(scene.recover(&[&snapshot, "--config", &scene.path("m0.yaml")]));
+        }
+        scene.hosts.wait_until_they_serve();
+        assert!(revision() > seen);
+        scene.has(5);
+        seen = revision();
+        done(on(&scene, 0, &["save", &scene.path("archive"), "--allow-history-loss"]));
+    }
 }
 
 #[test]

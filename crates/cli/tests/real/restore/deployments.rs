@@ -44,14 +44,14 @@ fn a_configuration_file_supplies_the_member() {
 }
 
 #[test]
-fn warns_about_v2_keys_in_the_source_and_in_the_target() {
+fn refuses_v2_keys_in_the_source_and_in_the_target() {
     let cluster = Cluster::with(Version::V3_5).flag("--enable-v2").start();
     let (member, (_kept, snapshot)) = (cluster.member(0), snapshot());
-    let warns = |source: &Path, sites: &Sites| {
-        done(restore_alone(source, sites, &["--dry-run"])).contains("snapshots do not contain them")
+    let plan = |code, source: &Path, sites: &Sites| {
+        crate::harness::exits(code, restore_alone(source, sites, &["--dry-run"]));
     };
     member.stop();
-    assert!(!warns(snapshot.as_path(), cluster.sites()));
+    plan(0, snapshot.as_path(), cluster.sites());
 
     member.start();
     let url = member.client_url();
@@ -62,6 +62,6 @@ fn warns_about_v2_keys_in_the_source_and_in_the_target() {
     assert!(answer.contains("201 Created"), "{answer}");
     member.stop();
     let elsewhere = Sites::new(Members(1));
-    assert!(warns(snapshot.as_path(), cluster.sites()));
-    assert!(warns(member.data_dir(), &elsewhere));
+    plan(4, snapshot.as_path(), cluster.sites());
+    plan(4, member.data_dir(), &elsewhere);
 }

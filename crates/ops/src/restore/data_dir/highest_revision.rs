@@ -3,6 +3,8 @@
 
 use super::target::{RestoreSettings, TargetDirectories};
 use super::{RestoreOptions, is_kubernetes, open_source};
+use crate::access::archive::open_configured;
+use crate::runtime::configured;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text::group_digits;
@@ -12,13 +14,39 @@ use rekindle_etcd::restore::{BumpRequest, DEFAULT_BUMP, Plan, bump_above};
 use rekindle_etcd::{Backend, Facts, Revision};
 use std::fs::DirEntry;
 use std::path::Path;
+use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
 
 /// Maximum number of earlier bumps that are compared with a running cluster. Each restore adds one.
 const MAX_STEPS: usize = 1000;
 
-/// The highest revision in the source, in its archive, and in the data directories being replaced.
+/// Maximum time for which a restore from a file waits for this host's archives.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The highest revision in the archives that this host is configured with. A restore from a file must also work
+/// while their storage is down, so an archive that does not answer in time is left out.
+pub fn highest_configured_revision(context: &Context) -> Revision {
+    let defaults = context.host_configs().iter().filter_map(|path| configured::read(path).ok());
+    let clusters = match context.cluster() {
+        Some(cluster) => vec![cluster.clone()],
+        None => defaults.flat_map(|config| config.clusters).collect(),
+    };
+    let (answer, answers) = channel();
+    for archive in clusters.into_iter().flat_map(|cluster| cluster.archives) {
+        let answer = answer.clone();
+        let read = move || open_configured(&archive).ok()?.highest_revision().ok();
+        std::thread::spawn(move || answer.send(read()));
+    }
+    drop(answer);
+    let deadline = Instant::now() + ARCHIVE_TIMEOUT;
+    let next = || answers.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
+    std::iter::from_fn(next).flatten().max().unwrap_or_default()
+}
+
+/// The highest revision in the source, in its archive or else in this host's, and in the data directories being replaced.
 /// An explicit `--highest-revision` takes precedence.
 pub(super) fn known_revision(
+    context: &Context,
     source: &Source,
     facts: &Facts,
     settings: &RestoreSettings,
@@ -29,7 +57,7 @@ pub(super) fn known_revision(
     let archived = match &source.kind {
         SourceKind::Base(base) => base.archive.highest_revision()?,
         SourceKind::Snapshot(_) | SourceKind::Database | SourceKind::DataDir(_) => {
-            Revision::default()
+            highest_configured_revision(context)
         }
     };
     let replaced = match &settings.directories {
@@ -55,7 +83,7 @@ pub fn bump_of_older_releases(context: &Context, options: &RestoreOptions) -> Re
     }
     let facts = backend.facts()?;
     let settings = RestoreSettings::new(context, options, None)?;
-    Ok(bump_above(facts.revision(), known_revision(&source, &facts, &settings)?))
+    Ok(bump_above(facts.revision(), known_revision(context, &source, &facts, &settings)?))
 }
 
 /// For each automatic bump that data at `revision` can have got, a highest revision that gives that bump.

@@ -23,13 +23,13 @@ mod tests;
 mod transfer;
 
 use crate::local_etcd::LocalEtcd;
-use crate::restore::opening::{JournalUse, open_for_restore};
+use crate::restore::opening::{JournalUse, open_for_restore, unarchived_revision};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::time;
 use crate::source::{AuthPolicy, Omission, Source, SourceKind, SourceOptions, at_rest};
 pub use copy::Original;
-pub use highest_revision::bump_of_older_releases;
+pub use highest_revision::{bump_of_older_releases, highest_configured_revision};
 pub(crate) use history::CompactedSource;
 pub use history::KeepHistory;
 pub use kubernetes::{RESTART_ADVICE, RESTART_NODES_ADVICE, is_kubernetes};
@@ -164,6 +164,15 @@ fn restore_from(
         _ => None,
     };
     let mut host_warnings = local::warnings(context, options, settings, local);
+    if let (SourceKind::Base(point), false) = (&source.kind, source.is_newest_wanted) {
+        let last = unarchived_revision(context, point, options.spool.directory());
+        host_warnings.extend(last.map(|last| {
+            format!(
+                "this host's journal has later changes, up to revision {last}. To include them, \
+                 select @latest instead of this restore point"
+            )
+        }));
+    }
     let mut omissions = omissions::of_restore(source, &prepared)?;
     let missing_key = at_rest::restore_warning(context, source);
     // A directory that replaces none may be for another API server than this host's.

@@ -31,7 +31,7 @@ fn later_writes(source: &Source, place: &Place) -> Option<Omission> {
     let wal_dir = place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
     let existing = Source::open(&place.data_dir, wal_dir).ok()?;
     let (own, restored) = (existing.last_revision().ok()?, source.last_revision().ok()?);
-    if own <= restored {
+    if own <= restored || is_only_bumped(&existing, own, restored) {
         return None;
     }
     let is_same_cluster = match (&existing.kind, &source.kind) {
@@ -63,4 +63,15 @@ fn later_writes(source: &Source, place: &Place) -> Option<Omission> {
         )
     );
     is_ahead.then(|| Omission::new(description, remedy))
+}
+
+/// Whether an earlier restore has bumped the data from `restored` to `own`, and no client has written since.
+fn is_only_bumped(existing: &Source, own: i64, restored: i64) -> bool {
+    let facts = existing.backend().ok().and_then(|backend| backend.facts().ok());
+    let compacted = facts.and_then(|facts| facts.compaction.finished);
+    compacted.is_some_and(|compacted| compacted.get() == own)
+        && existing.changed_after(restored).is_ok_and(|changed| {
+            // A bump is recorded as a key version without a key.
+            [changed.created, changed.deleted, changed.modified].iter().flatten().all(Vec::is_empty)
+        })
 }

@@ -73,7 +73,7 @@ impl<'a> PreparedRestore<'a> {
         let facts = backend.facts().map_err(at)?;
         let quota = Quota::for_source(settings.quota, source, &facts);
         let is_kubernetes = is_kubernetes(source, &backend)?;
-        let (plan, token) = build_plan(source, &backend, &facts, settings)?;
+        let (plan, token) = build_plan(context, source, &backend, &facts, settings)?;
         let compact_revision = match plan.bump {
             Some(bump) => Some(bump.to),
             None => settings.keep_history.compact_revision(source, &facts)?,
@@ -273,6 +273,7 @@ fn source_identity(source: &Source, backend: &Backend<&Source>) -> Sha256Digest 
 }
 
 fn build_plan(
+    context: &Context,
     source: &Source,
     backend: &Backend<&Source>,
     facts: &Facts,
@@ -281,7 +282,7 @@ fn build_plan(
     let own = SourceFacts { facts, highest: facts.revision() };
     // The highest known revision matters only if the revision is bumped.
     let highest = match settings.bump.amount(&own) {
-        Some(_) => highest_revision::known_revision(source, facts, settings)?,
+        Some(_) => highest_revision::known_revision(context, source, facts, settings)?,
         None => own.highest,
     };
     let plan_above =

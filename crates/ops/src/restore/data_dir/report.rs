@@ -376,7 +376,12 @@ pub(crate) fn next_steps(source: &Source, plan: &Plan, targets: &[Target]) -> St
                 "exactly this restore point, also on the hosts that are restored already: {}",
                 quote_for_display(&base.timeline_argument())
             ),
-            // A relative time or `latest` could select a different restore point on each host.
+            // An exact point would leave out the writes that only another host's journal has.
+            SourceKind::Base(_) if source.is_newest_wanted && !source.is_temporary() => {
+                "the same source. If a host uploads its journal, it prints the restore point for all hosts"
+                    .to_owned()
+            }
+            // A time could select a different restore point on each host.
             SourceKind::Base(base) => {
                 format!("exactly this restore point: {}", quote_for_display(&base.exact_argument()))
             }

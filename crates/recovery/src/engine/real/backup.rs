@@ -7,7 +7,8 @@ use crate::member::{BackupLabel, ReplayReport, VotersAt, evidence};
 use rekindle_archive::points::Selector;
 use rekindle_etcd::Revision;
 use rekindle_ops::restore::data_dir::{
-    KeepHistory, Original, RestoreOptions, is_kubernetes, later_changes, max_database_size,
+    KeepHistory, Original, RestoreOptions, highest_configured_revision, is_kubernetes,
+    later_changes, max_database_size,
 };
 use rekindle_ops::restore::opening::{JournalUse, open_for_restore};
 use rekindle_ops::runtime::context::Context;
@@ -134,6 +135,7 @@ impl Backup {
                 ..common
             });
         }
+        let highest_revision = common.revision.max(highest_configured_revision(context).get());
         let skip_hash_check = !matches!(source.kind, SourceKind::Snapshot(_));
         let restore = RestoreOptions { skip_hash_check, ..RestoreOptions::default() };
         let SourceKind::DataDir(log) = &source.kind else {
@@ -141,7 +143,7 @@ impl Backup {
             let opened = opened.map_err(|error| Failure::io("opening", &path, &error))?;
             // With this flag, the user wants the snapshot instead of the data of the cluster.
             let is_explicit = options.allow_healthy_cluster;
-            let backup = Self { is_explicit, restore, ..common };
+            let backup = Self { highest_revision, is_explicit, restore, ..common };
             // The open file is a plain snapshot, however the source was packed.
             return Ok(opened.into_iter().fold(backup, Self::with_file));
         };
@@ -164,7 +166,7 @@ impl Backup {
         let directory =
             Some(SourceDataDir { path, wal, unapplied_entries, replay, wal_loss, evidence, etcd });
         // Giving a data directory always means that exactly this data should be restored.
-        let highest_revision = revision;
+        let highest_revision = highest_revision.max(revision);
         Ok(Self {
             revision,
             highest_revision,
