@@ -52,7 +52,8 @@ fn queries_print_what_etcdctl_prints() {
     let own = ours(&port, &format!("snapshot status {file}"));
     assert_eq!(own.trim().trim_start_matches('0'), status.trim());
     let restored = target.dir().join("restored");
-    let flags = format!("--data-dir={} --skip-hash-check=false", restored.display());
+    let flags =
+        format!("--data-dir={} --skip-hash-check=false --bump-revision=0", restored.display());
     ours(&port, &format!("snapshot restore {file} {flags}"));
     let hash = |source: &str| ours(&port, &format!("hashkv {source} -w simple"));
     assert_eq!(hash(&restored.display().to_string()), hash(&file));
