@@ -275,7 +275,7 @@ fn check_again(
     last.iter_mut().filter(|_| options.compare_again).for_each(LastComparison::expire);
     let last = LastComparison::refresh(last, subject, observed.at, compare)?;
     match rollback {
-        Some(rollback) if last.result.kept_at >= Some(rollback.since) => history.forget_revision(),
+        Some(rollback) if rollback.is_intended(&last.result) => history.forget_revision(),
         Some(rollback) => health.findings.insert(0, rollback_finding(rollback, path)),
         // The member list of a cluster that has replaced the real one is not remembered.
         None if observed.is_split() => {}

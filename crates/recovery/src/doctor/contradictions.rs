@@ -77,6 +77,9 @@ pub(crate) fn find_contradictions(
             |event, cluster| event == HistoryEvent::Start && Some(cluster) == observed.cluster;
         let kept = histories.markers().into_iter().rfind(|it| is_kept(it.event, it.cluster.0));
         result.kept_at = kept.and_then(|marker| Timestamp::from_millisecond(marker.time.0).ok());
+        let rollbacks =
+            histories.markers().into_iter().filter(|it| it.event == HistoryEvent::Rollback);
+        result.rolled_back = rollbacks.map(|marker| marker.cluster.0).collect();
     }
     add_second_cluster(&mut findings, second, &mut observed);
     // Each archive reports the same loss.

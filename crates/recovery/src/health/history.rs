@@ -3,7 +3,7 @@
 
 use super::finding::Finding;
 use super::judge::{Health, Verdict};
-use super::last_comparison::LastComparison;
+use super::last_comparison::{Contradictions, LastComparison};
 use super::observe::ObservedCluster;
 use crate::remedy::{check_silent_members, regain_quorum};
 use jiff::{SignedDuration, Timestamp};
@@ -92,6 +92,17 @@ pub(crate) struct Rollback {
     pub to: i64,
     /// When the loss was first seen.
     pub since: Timestamp,
+    /// The restored cluster that had the revision `from`, if another cluster answers now.
+    predecessor: Option<u64>,
+}
+
+impl Rollback {
+    /// Whether an administrator has kept the present data, or has rolled back the recovery whose bumped
+    /// revision was recorded.
+    pub(crate) fn is_intended(&self, found: &Contradictions) -> bool {
+        found.kept_at >= Some(self.since)
+            || self.predecessor.is_some_and(|id| found.rolled_back.contains(&id))
+    }
 }
 
 impl Default for HealthHistory {
@@ -155,7 +166,9 @@ impl HealthHistory {
         if let Some(from) = self.revision.filter(|from| to < *from && !is_new_restore) {
             let since = *self.rolled_back_since.get_or_insert(observed.at);
             if observed.at.duration_since(since).abs() < ROLLBACK_REPORT_DURATION {
-                return Some(Rollback { from, to, since });
+                let predecessor =
+                    self.restored_cluster.filter(|id| *id != status.header.cluster_id);
+                return Some(Rollback { from, to, since, predecessor });
             }
         }
         self.revision = Some(to);

@@ -21,6 +21,9 @@ pub(crate) struct Contradictions {
     pub is_complete: bool,
     /// When an administrator last chose to keep the cluster's data.
     pub kept_at: Option<Timestamp>,
+    /// The IDs of the restored clusters whose recoveries an administrator has rolled back.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rolled_back: Vec<u64>,
 }
 
 /// What changes if other data takes the place of a cluster's. No etcd starts on other data without an
@@ -127,7 +130,7 @@ mod tests {
     fn a_finding_is_checked_again_soon_and_a_failure_later() {
         let checks: Vec<_> = (0..=20).map(|check| (5 * check, 2)).collect();
         let findings = vec![(FindingKind::WentBack, String::new())];
-        let found = Contradictions { findings, is_complete: true, kept_at: None };
+        let found = Contradictions { findings, is_complete: true, ..Contradictions::default() };
         assert_eq!(compared(&checks, &found), [0, 5, 10, 20, 40, 70, 100]);
         assert_eq!(compared(&checks, &Contradictions::default()), [0, 30, 60, 90]);
     }

@@ -116,3 +116,17 @@ fn an_emptied_single_member_is_reported_until_it_is_restored() {
     hosts.wait_until_they_serve();
     assert_eq!(check(&hosts, &state), (0, vec![]));
 }
+
+/// A rollback returns from the bumped revision on purpose, and its marker in the archive says so.
+#[test]
+fn the_rollback_of_a_recovery_is_no_loss() {
+    let scene = crate::recovery::scene::Scene::new(1).with_later_writes();
+    let (config, state) = (scene.path("m0.yaml"), scene.path("check.json"));
+    let check = || done(["check", "--config", &config, "--state", &state, "--failure-threshold=1"]);
+    done(scene.go_back("r1"));
+    check();
+    let rollback = ["--resume=r1", "--rollback", "--allow-healthy-cluster", "--config", &config];
+    done(scene.recover(&rollback));
+    check();
+    scene.has(7);
+}
