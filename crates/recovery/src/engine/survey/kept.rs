@@ -110,7 +110,7 @@ fn restore_command(goal: &Goal) -> Suggestion {
     goal.with_source(Some(FROM_KEPT)).purpose("recover the cluster from the kept copy")
 }
 
-/// Whether `copy` has all writes of `backup`. A restore compacts, so often only the cluster ID can show that.
+/// Whether `copy` has all writes of `backup`. A restore compacts, so usually only the cluster ID shows that.
 fn continues(world: &dyn World, copy: &Backup, backup: &Backup) -> Result<bool, Failure> {
     let copies = [copy, backup].map(Backup::data_copy);
     Ok(match relate(world, copies, [copy.revision, backup.revision], None)? {
