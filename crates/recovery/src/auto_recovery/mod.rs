@@ -286,6 +286,8 @@ impl<'a> AutoRecoveryHost<'a> {
         if is_over && !self.check_outcome(open, &contents)? {
             return Ok(false);
         }
+        // The commands that the status advises depend on this marker.
+        self.mark_left_out(step == Step::Join)?;
         // After etcd was started, keep the previous status until the cluster has a leader.
         let is_starting = own.fenced_epoch.is_none() && !is_stuck && !self.has_leader(is_stuck);
         if !is_starting || !self.status.is_recovering() {

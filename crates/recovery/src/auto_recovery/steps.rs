@@ -204,7 +204,7 @@ impl AutoRecoveryHost<'_> {
     }
 
     /// Records whether the fenced data can never return to the cluster. `recover` may then take over.
-    fn mark_left_out(&self, is_left_out: bool) -> Result<(), Failure> {
+    pub(super) fn mark_left_out(&self, is_left_out: bool) -> Result<(), Failure> {
         let paths = &self.local.paths;
         if is_left_out == steps::excluded_marker_path(paths).exists()
             || !matches!(self.current_fence()?, Some((_, Some(_))))
@@ -225,7 +225,6 @@ impl AutoRecoveryHost<'_> {
         contents: &LedgerContents,
     ) -> Result<Option<String>, Failure> {
         let own = self.local.name.clone();
-        self.mark_left_out(*step == Step::Join)?;
         let done = match step {
             Step::Wait | Step::Join | Step::Escalate(_) => return Ok(None),
             Step::Suspect(epoch) | Step::Withdraw(epoch) => {

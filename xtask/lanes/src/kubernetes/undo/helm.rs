@@ -42,8 +42,10 @@ impl Scene<'_> {
         fs::write(chart.join("templates/all.yaml"), TEMPLATES)?;
         self.helm("install operator ./operator -n operator --create-namespace")?;
 
+        // The deletions of the previous part would belong to the same burst.
+        let began = now()?;
         self.helm("uninstall operator -n operator")?;
-        let printed = self.rekindle(0, &format!("{UNDO} -n operator"))?;
+        let printed = self.rekindle(0, &format!("{UNDO} -n operator --since {began}"))?;
         ensure!(
             printed.contains("Not selected, but deleted") && self.count(CLUSTER_SCOPED)? == 0,
             "{printed}"
