@@ -47,13 +47,12 @@ impl Backlog {
     ) -> Result<Option<Self>, Error> {
         let Some(newest) = journal.newest() else { return Ok(None) };
         let search = Search::new(archive, journal, newest)?;
-        if search.may_upload(newest, now)? {
-            if let Some(backlog) = search.continuation(newest)? {
-                return Ok(Some(backlog));
-            }
-            if let Some(backlog) = search.branch(newest, BranchKind::Child)? {
-                return Ok(Some(backlog));
-            }
+        let may_upload = search.may_upload(newest, now)?;
+        if let Some(backlog) = search.continuation(newest, may_upload)? {
+            return Ok(Some(backlog));
+        }
+        if may_upload && let Some(backlog) = search.branch(newest, BranchKind::Child)? {
+            return Ok(Some(backlog));
         }
         let current = archive.current_timeline(&search.listing, newest.source.cluster)?;
         let own = search.ends.iter().find(|end| Some(end.timeline) == current);
@@ -276,8 +275,13 @@ impl<'a> Search<'a> {
         Ok(!segments.is_empty() && !headers.map(|header| header.facts).any(is_alike))
     }
 
-    /// The entries that continue the end of an existing timeline.
-    fn continuation(&self, newest: &JournalEntry) -> Result<Option<Backlog>, Error> {
+    /// The entries that continue the end of an existing timeline. They are not deliverable if they could
+    /// bring back an erased key.
+    fn continuation(
+        &self,
+        newest: &JournalEntry,
+        may_upload: bool,
+    ) -> Result<Option<Backlog>, Error> {
         // Revisions in a gap may have been erased, and must not return.
         for end in self.ends.iter().filter(|end| end.last < newest.last && !end.has_gap) {
             let run = self.run_with(end.timeline, end.last.later(1).unwrap_or(end.last));
@@ -291,8 +295,8 @@ impl<'a> Search<'a> {
             if self.link.writer_of(end.timeline).is_none() && self.is_archived(newest)? {
                 return Ok(None);
             }
-            if self.may_have_erased_keys(entries)? {
-                return Ok(None);
+            if !may_upload || self.may_have_erased_keys(entries)? {
+                return Ok(Some(Backlog::after(end, &[])));
             }
             let is_assumed = !self.archive.can_decrypt() && run.continues_until(end) != Some(until);
             return Ok(Some(Backlog { is_assumed, ..Backlog::after(end, entries) }));
@@ -322,8 +326,7 @@ impl<'a> Search<'a> {
             result => result?,
         };
         // A timeline that a rollback started can end in the past of an earlier journal.
-        let may_be_own = self.link.names(end.timeline)
-            || self.link.timeline().is_some() && !run.had_passed(end.last, end.time());
+        let may_be_own = self.link.names(end.timeline) || !run.had_passed(end.last, end.time());
         let is_continued = (has_observed || may_be_own)
             && self.comparison(run).is_same_at(end.last)?.unwrap_or(has_observed);
         let limit = self.link.writer_of(end.timeline).and_then(|link| link.until);

@@ -1,16 +1,19 @@
 //! Deletes old plain snapshots that have a date in their names.
 
 use crate::access::snapshots::{
-    DatedSnapshot, ListingScope, MarkerChanges, Series, Storage, keep_abandoned_histories,
+    DatedSnapshot, ListingScope, MarkerChanges, Series, SnapshotHistory, Storage,
+    keep_abandoned_histories,
 };
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
+use crate::runtime::options::ReadKeyOptions;
 use crate::runtime::options::RetentionOptions;
 use crate::runtime::options::StorageOptions;
 use crate::runtime::outcome::Outcome;
 use crate::runtime::report::{Field, Output, Report};
 use crate::runtime::text;
 use crate::runtime::time::{format_time, now};
+use crate::source::{AuthPolicy, Source, SourceOptions};
 use jiff::Timestamp;
 use rekindle_archive::{Error, RetentionPolicy, RetentionReason, store_time};
 use rekindle_config::{fill_pattern, parse_date_from_name};
@@ -131,10 +134,23 @@ pub fn prune_snapshots(
         parts.iter().filter_map(|name| PartialFile::if_abandoned(name)).collect();
     let moments: Vec<_> = found.iter().map(|it| it.at).collect();
     let mut reasons = policy.evaluate(&moments, now());
+    let unpack = |location: &str| {
+        let access = SourceOptions {
+            store: &options.store,
+            spool: None,
+            keys: &ReadKeyOptions::default(),
+            point: None,
+            auth_policy: AuthPolicy::Unchecked,
+        };
+        let source = Source::open_any(context, location.as_ref(), None, &access)?;
+        Ok(SnapshotHistory::read(&source.backend()?, None)?)
+    };
     let markers = match options.allow_history_loss {
         true => MarkerChanges::default(),
-        false => keep_abandoned_histories(context, &storage, &found, &mut reasons, now())
-            .map_err(unreadable_snapshot_error)?,
+        false => {
+            keep_abandoned_histories(context, (&storage, &unpack), &found, &mut reasons, now())
+                .map_err(unreadable_snapshot_error)?
+        }
     };
     let to_delete: Vec<_> = found
         .iter()

@@ -10,7 +10,7 @@ use crate::runtime::options::ConnectOptions;
 use crate::runtime::time::now;
 use crate::source::{ArchivePoint, Omission, Source, SourceKind, SourceOptions};
 use rekindle_archive::points::Position;
-use rekindle_archive::{Backlog, Error, JournalContents, JournalEntry};
+use rekindle_archive::{ArchiveLink, Backlog, Error, JournalContents, JournalEntry};
 use rekindle_capture::journals_in;
 use rekindle_client::{AtPeerUrl, Client, Timeouts, TlsFiles, at_peer_url};
 use rekindle_etcd::Revision;
@@ -199,6 +199,14 @@ fn compare(point: &ArchivePoint, directory: &Path, last: Revision) -> Result<Con
         {
             Continuation::Deliverable
         }
+        // The capture ended before it reached the archive, so nothing shows that its writes were given up.
+        None if is_latest
+            && last > revision
+            && journal.link_to(archive.id()) == ArchiveLink::default()
+            && journal.first_time_after(revision)? > Some(point.time()) =>
+        {
+            Continuation::Stranded
+        }
         None => Continuation::None,
     })
 }
@@ -212,11 +220,18 @@ fn is_cluster_up(
     last: Revision,
 ) -> Result<bool, Failure> {
     let (cluster, calls) = (point.entry.cluster().0, context.calls()?);
-    let configured = context.cluster().map(|_| connect(context, &ConnectOptions::default()));
-    if let Some(Ok(connection)) = configured
-        && let Some(is_up) = calls.wait(serves(&connection.client, cluster, last))?
-    {
-        return Ok(is_up);
+    let mut is_down = false;
+    for configured in context.for_host_clusters() {
+        let Ok(connection) = connect(&configured, &ConnectOptions::default()) else { continue };
+        match calls.wait(serves(&connection.client, cluster, last))? {
+            Some(true) => return Ok(true),
+            Some(false) => is_down = true,
+            None => {}
+        }
+    }
+    // Without a selected cluster, the configured ones may all be others.
+    if is_down && context.cluster().is_some() {
+        return Ok(false);
     }
     let members = rosters(source)?.into_iter().flat_map(|(_, roster)| roster.members);
     let urls: Vec<_> = members.flat_map(|member| member.peer_urls).collect();
@@ -225,12 +240,9 @@ fn is_cluster_up(
             at_peer_url(&url, TlsFiles::default(), &Timeouts::default()).await
         };
         let found = urls.into_iter().map(probe).collect::<JoinSet<_>>().join_all().await;
-        // A member that requires a peer certificate does not tell its cluster.
-        Ok::<_, Failure>(found.iter().flatten().any(|found| match found {
-            AtPeerUrl::Cluster { id, .. } => *id == cluster,
-            AtPeerUrl::Unknown(_) => true,
-            AtPeerUrl::Unreachable => false,
-        }))
+        // A server that does not tell its cluster may be any other, so it proves nothing.
+        let is_member = |found| matches!(found, Ok(AtPeerUrl::Cluster { id, .. }) if id == cluster);
+        Ok::<_, Failure>(found.into_iter().any(is_member))
     })
 }
 

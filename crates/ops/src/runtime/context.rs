@@ -300,6 +300,18 @@ impl Context {
         Ok(Self { selection: Some(Arc::new(selection)), ..self.clone() })
     }
 
+    /// This context if it has a cluster, and otherwise one for each cluster of this host's agent.
+    pub(crate) fn for_host_clusters(&self) -> Vec<Self> {
+        if self.cluster().is_some() {
+            return vec![self.clone()];
+        }
+        let of_file = |path: &PathBuf| {
+            let clusters = configured::read(path).into_iter().flat_map(|config| config.clusters);
+            Vec::from_iter(clusters.flat_map(|it| self.with_config(path, Some(&it.name))))
+        };
+        self.host_configs.iter().flat_map(of_file).collect()
+    }
+
     /// The same user interface without a configuration.
     pub fn without_config(&self) -> Self {
         Self { selection: None, ..self.clone() }

@@ -6,7 +6,7 @@ use rekindle_config::static_pod::KUBEADM_PATH;
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::error::Failure;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -57,20 +57,23 @@ struct HttpGet {
     port: serde_json::Value,
 }
 
+/// The manifest of the API server on the host of this etcd, if there is one.
+pub(crate) fn api_server_manifest(host: &ServiceManager) -> Option<PathBuf> {
+    let etcd = match host {
+        ServiceManager::StaticPod { manifest } => manifest,
+        _ => Path::new(KUBEADM_PATH),
+    };
+    let manifest = current_manifest_path(&etcd.with_file_name("kube-apiserver.yaml"));
+    manifest.exists().then_some(manifest)
+}
+
 /// Waits until the API server is ready, for at most `timeout`.
 pub(crate) fn wait_until_ready(
     calls: &CallRunner,
     host: &ServiceManager,
     timeout: Duration,
 ) -> Result<Readiness, Failure> {
-    let etcd = match host {
-        ServiceManager::StaticPod { manifest } => manifest,
-        _ => Path::new(KUBEADM_PATH),
-    };
-    let manifest = current_manifest_path(&etcd.with_file_name("kube-apiserver.yaml"));
-    if !manifest.exists() {
-        return Ok(Readiness::default());
-    }
+    let Some(manifest) = api_server_manifest(host) else { return Ok(Readiness::default()) };
     let found = |is_ready, reason| Ok(Readiness { has_api_server: true, is_ready, reason });
     let Some(url) = std::fs::read_to_string(&manifest).ok().and_then(|text| address(&text)) else {
         return found(None, Some(format!("no port was found in {}", manifest.display())));

@@ -13,7 +13,7 @@ mod static_pod;
 mod systemd;
 mod unit;
 
-pub(crate) use api_server::{Readiness, wait_until_ready};
+pub(crate) use api_server::{Readiness, api_server_manifest, wait_until_ready};
 pub(crate) use command::{passes_flag, run as run_command, source_of_force_new_cluster};
 pub(crate) use exit::{EtcdExit, ExitWatch, V2_REMEDY, full_disk_failure};
 pub(crate) use installed::version_of;

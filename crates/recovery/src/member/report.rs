@@ -14,7 +14,7 @@ use super::{
 };
 use crate::etcd_calls::{Proof, Write};
 use crate::health::{ObservedCluster, ObservedMember, observe, with_diagnosis};
-use crate::host::{ServiceManager, StartSettings};
+use crate::host::{ServiceManager, StartSettings, api_server_manifest};
 use crate::plan::members::share_url;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_client::is_starting;
@@ -154,6 +154,9 @@ pub struct HostReport {
     /// Whether kube-apiserver is stopped and started together with etcd.
     #[serde(default)]
     pub(crate) restarts_control_plane: bool,
+    /// Whether kube-apiserver is a static pod on the host.
+    #[serde(default)]
+    pub(crate) has_api_server: bool,
     /// What etcd does without data. Only a host that can stage members with the IDs of etcd's own token
     /// reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -383,6 +386,7 @@ pub(crate) fn inspect_host(
         empty_start: Some(local.empty_start()),
         forces_new_cluster: local.forces_new_cluster(),
         has_stopped_clients: local.host.is_unfinished(),
+        has_api_server: api_server_manifest(&local.host).is_some(),
         restarts_control_plane: local.host.restarts_control_plane(),
         restored: opened.then(|| RestoredData::read(local, &fence, id)).transpose()?,
         unit_state: local.host.unit_state(),

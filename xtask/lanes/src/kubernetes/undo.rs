@@ -41,17 +41,18 @@ fn encryption(secret: &str) -> String {
         .to_string()
 }
 
-/// The parts of the lane, which are independent.
+/// The parts of the lane. `namespace` is the last, because it reuses the name of a deleted claim, which would
+/// fail the undo of a later deletion in the same burst.
 pub const PARTS: [&str; 9] = [
     "churn",
     "pruning",
     "machines",
-    "namespace",
     "helm",
     "revert",
     "accounting",
     "chains",
     "services",
+    "namespace",
 ];
 
 pub fn check(version: &str, parts: &[&str], interrupt: &Interrupt) -> Result<()> {

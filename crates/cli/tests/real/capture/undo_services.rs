@@ -129,13 +129,16 @@ fn a_raw_put_back_reserves_addresses_in_ranges() {
 #[test]
 fn undo_succeeds_only_if_the_addresses_are_known_to_be_reserved() {
     let scene = Scene::new();
-    scene.put_service("web", &["10.0.0.5"], 30001);
+    let point = scene.place.at(scene.put_service("web", &["10.0.0.5"], 30001));
     scene.delete("services/");
     let archive = scene.place.archive();
     let undo = ["undo", archive.to_str().unwrap(), &scene.endpoints, "svc/web", "-n=shop", "--yes"];
+    let put_back = ["put-back", &point, &scene.endpoints, "--as=raw", "-n=shop", "--yes"];
     done(undo);
+    done(put_back);
     put(&scene.cluster, "/registry/ranges/servicenodeports", "k8s:enc:kms:v1:vault:x");
     assert!(exits(1, undo).stderr.contains("cannot be decrypted: services/web"));
+    exits(1, put_back);
     scene.put_service("other", &["10.0.0.5"], 0);
     assert!(exits(1, undo).stderr.contains("share an IP address"));
 }

@@ -25,7 +25,7 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// Waits until a host's journal has the cluster's current revision.
-fn wait_until_journaled(scene: &Scene, host: &str) {
+pub fn wait_until_journaled(scene: &Scene, host: &str) {
     let revision = scene.hosts.etcdctl_json(&["get", "/"])["header"]["revision"].as_i64().unwrap();
     wait_for_revision(scene, host, revision);
 }

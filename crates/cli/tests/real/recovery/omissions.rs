@@ -1,14 +1,18 @@
 //! A restore or an export uses every write that its source or its host has, or is refused.
 
-use crate::harness::{done, exits, rekindle, shift_clock};
-use crate::recovery::journal::strand_writes;
+use crate::harness::{Logged, done, exits, rekindle, shift_clock};
+use crate::recovery::journal::{strand_writes, wait_until_journaled};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
+use rekindle_testkit::stores::S3Server;
+use serde_json::json;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
+use std::time::Duration;
 
 /// A command with the configuration of a host.
 fn on(scene: &Scene, host: usize, words: &[&str]) -> Command {
@@ -73,6 +77,33 @@ fn a_journal_counts_whatever_its_age() {
     scene.has(10);
 }
 
+/// The archive became unreachable before the capture had written anything to it.
+#[test]
+fn the_journal_of_a_new_capture_counts() {
+    for has_gap in [false, true] {
+        let scene = Scene::new(1);
+        let (archive, away) = (scene.path("archive"), scene.path("away"));
+        scene.fill(0, 5);
+        scene.save();
+        fs::rename(&archive, &away).unwrap();
+        scene.fill(5, if has_gap { 8 } else { 5 });
+        let capture = Logged::start(on(&scene, 0, &["capture", "--archive", &archive]));
+        wait_until_journaled(&scene, "m0");
+        scene.fill(5, 10);
+        wait_until_journaled(&scene, "m0");
+        capture.kill();
+        scene.hosts.host(0).lose();
+        fs::rename(&away, &archive).unwrap();
+        if has_gap {
+            exits(4, restore(&scene, 0, &archive, &[]));
+        } else {
+            done(restore(&scene, 0, &archive, &[]));
+            scene.hosts.host(0).begin();
+            scene.has(10);
+        }
+    }
+}
+
 #[test]
 fn dry_runs_copies_and_exports_never_write_to_the_archive() {
     let (scene, latest) = lost_cluster(1, "m0");
@@ -101,6 +132,17 @@ fn the_journal_of_a_running_cluster_is_no_omission() {
     done(on(&scene, 0, &["archive", "export", &archive, &scene.path("configured.db")]));
     done(["archive", "export", &archive, &scene.path("plain.db"), "--spool", &spool]);
     assert!(!archive_has_last_write(&scene));
+}
+
+/// A proxy or a load balancer accepts connections although the member behind it is gone.
+#[test]
+fn an_unknown_server_at_a_peer_url_is_not_the_running_cluster() {
+    let (scene, latest) = lost_cluster(1, "m0");
+    let peer = scene.hosts.host(0).peer_url.trim_start_matches("http://");
+    let listener = TcpListener::bind(peer).unwrap();
+    std::thread::spawn(move || listener.incoming().for_each(drop));
+    let spool = scene.path("state-m0/clusters/prod/spool");
+    exits(4, ["archive", "export", &latest, &scene.path("exported.db"), "--spool", &spool]);
 }
 
 #[test]
@@ -173,6 +215,41 @@ fn a_snapshot_is_bumped_above_the_revisions_of_the_configured_archive() {
         seen = revision();
         done(on(&scene, 0, &["save", &scene.path("archive"), "--allow-history-loss"]));
     }
+}
+
+#[test]
+fn a_slow_archive_still_raises_the_bump_of_a_snapshot() {
+    let (scene, server) = (Scene::new(1), S3Server::minio());
+    let (bucket, snapshot) = (server.bucket("bucket"), scene.path("snapshot.db"));
+    let variables: BTreeMap<_, _> = bucket.variables.iter().cloned().collect();
+    let storage = json!({"endpointUrl": bucket.endpoint_url, "env": variables});
+    let (config, archive) = (scene.path("m0.yaml"), bucket.url("etcd"));
+    let text = fs::read_to_string(&config).unwrap();
+    let local = format!("{{place: {}}}", scene.path("archive"));
+    fs::write(
+        &config,
+        text.replace(&local, &json!({"url": archive, "storage": storage}).to_string()),
+    )
+    .unwrap();
+    done(on(&scene, 0, &["archive", "init", &archive, "--unencrypted"]));
+    scene.fill(0, 5);
+    scene.hosts.etcdctl(&["snapshot", "save", &snapshot]);
+    let restore_snapshot = || {
+        scene.hosts.host(0).lose();
+        done(restore(&scene, 0, &snapshot, &[]));
+        scene.hosts.host(0).begin();
+        scene.has(5);
+        scene.revision()
+    };
+    let seen = restore_snapshot();
+    done(on(&scene, 0, &["save", &archive]));
+    server.proxy().reject(|request| {
+        if request.lines().next().unwrap().contains("timelines") {
+            std::thread::park_timeout(Duration::from_secs(11));
+        }
+        None
+    });
+    assert!(restore_snapshot() > seen + 1_000_000);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests of the state in which `recover`, `replace` and a rollback leave a cluster and its clients.
 
-use crate::harness::{Logged, done, rekindle};
+use crate::harness::{Logged, done, exits, failed, rekindle};
 use crate::recovery::harness::{member, pasted};
 use crate::recovery::membership::raise_corrupt_alarm;
 use crate::recovery::scene::Scene;
@@ -39,6 +39,30 @@ fn a_recovery_cancels_the_watches_of_the_old_cluster() {
     let watch = format!("exec etcdctl --endpoints={endpoints} watch --prefix / --rev={}", seen + 1);
     Logged::start(pasted(&watch, scene.path("").as_ref())).wait_for("has been compacted");
     scene.has(5);
+}
+
+/// A rollback cannot bump the old data, so it needs consent even if nothing was written. The refusal
+/// offers a restore of the old data, after which no watcher waits for a revision that is far ahead.
+#[test]
+fn a_refused_rollback_offers_a_way_back_that_cancels_the_watches() {
+    let scene = Scene::new(1).with_later_writes();
+    let host = scene.hosts.host(0);
+    done(scene.go_back("r1"));
+    let seen = scene.revision();
+    let rollback = || scene.recover(&["--resume=r1", "--rollback"]);
+    host.end();
+    exits(4, rollback());
+    host.begin();
+    scene.hosts.wait_until_they_serve();
+
+    let refusal = failed(4, rollback());
+    let mut commands = refusal.split('`').filter(|it| it.starts_with("rekindle recover"));
+    let restore = commands.find(|it| it.contains(".fenced-r1")).unwrap();
+    done(pasted(&format!("{restore} --yes"), scene.path("").as_ref()));
+    let endpoints = scene.hosts.endpoints();
+    let watch = format!("exec etcdctl --endpoints={endpoints} watch --prefix / --rev={}", seen + 1);
+    Logged::start(pasted(&watch, scene.path("").as_ref())).wait_for("has been compacted");
+    scene.has(7);
 }
 
 /// A remote step keeps running after its connection is cut. A rollback that overtook it would find

@@ -11,6 +11,7 @@ use rekindle_testkit::etcd::{self, Cluster, Members, ROOT_PASSWORD};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 
 /// A cluster with an archive at revision 3, and the request to restore revision 2.
 struct Jobs {
@@ -128,6 +129,22 @@ impl Jobs {
         let rest = text.split("  user:").next().unwrap();
         fs::write(config, format!("{rest}  user: {user}\n  password: {password}\n")).unwrap();
     }
+}
+
+#[test]
+fn a_source_that_lacks_data_is_planned_only_if_the_loss_is_accepted() {
+    let mut jobs = Jobs::new();
+    let directory = jobs.cluster.sites().dir();
+    let (snapshot, tar) = (directory.join("snapshot.db"), directory.join("backups.tar"));
+    done(rekindle(["save", "--endpoints", jobs.cluster.member(0).client_url()]).arg(snapshot));
+    fs::write(directory.join("newer.db.age"), "age-encryption.org/v1\n").unwrap();
+    let files = ["snapshot.db", "newer.db.age"];
+    done(Command::new("tar").arg("-cf").arg(&tar).arg("-C").arg(directory).args(files));
+    (jobs.request.location, jobs.request.point) = (tar.display().to_string(), String::new());
+    jobs.fails(Task::Plan, "acceptLoss");
+    jobs.request.accepts_loss = true;
+    let outcome = jobs.run(Task::Plan, 0);
+    assert!(matches!(outcome, Outcome::Planned { .. }), "{outcome:?}");
 }
 
 #[test]
@@ -381,8 +398,7 @@ fn a_new_root_password_is_refused_unless_the_restore_sets_it() {
         users.dedup();
         assert_eq!(users.len(), 1);
         let logs_in = |user: &str| {
-            let mut command =
-                std::process::Command::new(jobs.cluster.etcdctl_command().get_program());
+            let mut command = Command::new(jobs.cluster.etcdctl_command().get_program());
             command.args(["--endpoints", jobs.cluster.member(1).client_url(), "--user", user]);
             let name = user.split(':').next().unwrap();
             command

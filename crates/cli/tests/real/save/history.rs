@@ -214,6 +214,22 @@ fn every_rule_keeps_the_last_snapshot_from_before_an_empty_restart() {
 }
 
 #[test]
+fn a_prune_keeps_the_last_compressed_snapshot_before_the_cluster_went_back() {
+    let scene = Scene::new(None);
+    let folder = scene.path("compressed");
+    let save = |number| {
+        let file = day(&folder, number);
+        scene.put(2, "value");
+        scene.save(&file, &[]);
+        done(Command::new("sh").args(["-c", r#"gzip "$0" && mv "$0.gz" "$0""#, &file]));
+    };
+    (1..=2).for_each(save);
+    scene.restart_empty();
+    save(3);
+    assert_eq!(scene.prune(&folder, &["--keep-last=1"]), [2, 3]);
+}
+
+#[test]
 fn a_fixed_name_keeps_its_copy_from_before_the_cluster_went_back() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");

@@ -1,12 +1,14 @@
 //! Keeps the last snapshot from before a rollback of the cluster, regardless of the retention
 //! rules.
 
+use super::newest::Unpack;
 use super::{DatedSnapshot, Storage};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use rekindle_archive::RetentionReason;
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{Lineage, Revision};
+use rekindle_protocol::exit::Code;
 
 /// A snapshot whose lineage (a summary that identifies its history) was read.
 struct ExaminedSnapshot<'a> {
@@ -31,7 +33,7 @@ pub(crate) struct MarkerChanges<'a> {
 /// Changes the `reasons` of the snapshots that must be kept although the rules would remove them.
 pub(crate) fn keep_abandoned_histories<'a>(
     context: &Context,
-    storage: &Storage,
+    (storage, unpack): (&Storage, Unpack<'_>),
     newest_first: &'a [DatedSnapshot],
     reasons: &mut [RetentionReason],
     now: Moment,
@@ -39,7 +41,7 @@ pub(crate) fn keep_abandoned_histories<'a>(
     let mut markers = MarkerChanges::default();
     // The highest revision of the later snapshots that were read.
     let mut highest: Option<Revision> = None;
-    for snapshot in examine(context, storage, newest_first, reasons)?.into_iter().rev() {
+    for snapshot in examine(context, (storage, unpack), newest_first, reasons)?.into_iter().rev() {
         let Some(reason) = reasons.get_mut(snapshot.index) else { continue };
         let revision = snapshot.lineage.revision();
         let is_relevant = snapshot.is_abandoned || !reason.is_kept();
@@ -68,7 +70,7 @@ pub(crate) fn keep_abandoned_histories<'a>(
 /// therefore reads only a few, however many are kept.
 fn examine<'a>(
     context: &Context,
-    storage: &Storage,
+    (storage, unpack): (&Storage, Unpack<'_>),
     newest_first: &'a [DatedSnapshot],
     reasons: &[RetentionReason],
 ) -> Result<Vec<ExaminedSnapshot<'a>>, Failure> {
@@ -88,10 +90,18 @@ fn examine<'a>(
         }
         let earlier = previous.as_ref().map(|previous| &previous.lineage);
         let Some(stored) = storage.inspect(name, earlier)? else { continue };
-        let Some(lineage) = stored.lineage else {
+        let lineage = match stored.lineage {
+            None if !stored.is_encrypted => match unpack(&storage.location(name)) {
+                Ok(history) => Some(history.lineage),
+                Err(failure) if matches!(failure.code, Code::BadData | Code::Usage) => None,
+                Err(failure) => return Err(failure),
+            },
+            lineage => lineage,
+        };
+        let Some(lineage) = lineage else {
             context.warn(format!(
                 "cannot read snapshot {}, so it was not compared with the other snapshots. The \
-                 file is corrupt, or another program has compressed or encrypted it",
+                 file is corrupt, or another program has encrypted it",
                 storage.location(name)
             ));
             continue;

@@ -4,43 +4,42 @@
 use super::target::{RestoreSettings, TargetDirectories};
 use super::{RestoreOptions, is_kubernetes, open_source};
 use crate::access::archive::open_configured;
-use crate::runtime::configured;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text::group_digits;
 use crate::source::{Source, SourceKind, find_database};
+use rekindle_archive::Archive;
 use rekindle_datadir::FileSource;
 use rekindle_etcd::restore::{BumpRequest, DEFAULT_BUMP, Plan, bump_above};
 use rekindle_etcd::{Backend, Facts, Revision};
 use std::fs::DirEntry;
 use std::path::Path;
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 /// Maximum number of earlier bumps that are compared with a running cluster. Each restore adds one.
 const MAX_STEPS: usize = 1000;
 
-/// Maximum time for which a restore from a file waits for this host's archives.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time after which an archive that has not been opened counts as unreachable.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The highest revision in the archives that this host is configured with. A restore from a file must also work
-/// while their storage is down, so an archive that does not answer in time is left out.
+/// while their storage is down, so an archive that cannot be read is left out. One that answers is awaited.
 pub fn highest_configured_revision(context: &Context) -> Revision {
-    let defaults = context.host_configs().iter().filter_map(|path| configured::read(path).ok());
-    let clusters = match context.cluster() {
-        Some(cluster) => vec![cluster.clone()],
-        None => defaults.flat_map(|config| config.clusters).collect(),
+    let clusters = context.for_host_clusters();
+    let configured = clusters.iter().filter_map(Context::cluster).flat_map(|it| &it.archives);
+    let open = |archive: &rekindle_config::Archive| {
+        let (archive, (answer, opened)) = (archive.clone(), channel());
+        std::thread::spawn(move || drop(answer.send(open_configured(&archive))));
+        opened
     };
-    let (answer, answers) = channel();
-    for archive in clusters.into_iter().flat_map(|cluster| cluster.archives) {
-        let answer = answer.clone();
-        let read = move || open_configured(&archive).ok()?.highest_revision().ok();
-        std::thread::spawn(move || answer.send(read()));
-    }
-    drop(answer);
-    let deadline = Instant::now() + ARCHIVE_TIMEOUT;
-    let next = || answers.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
-    std::iter::from_fn(next).flatten().max().unwrap_or_default()
+    let opening: Vec<_> = configured.map(open).collect();
+    let deadline = Instant::now() + OPEN_TIMEOUT;
+    let read = |opened: Receiver<Result<Archive, Failure>>| {
+        let left = deadline.saturating_duration_since(Instant::now());
+        opened.recv_timeout(left).ok()?.ok()?.highest_revision().ok()
+    };
+    opening.into_iter().filter_map(read).max().unwrap_or_default()
 }
 
 /// The highest revision in the source, in its archive or else in this host's, and in the data directories being replaced.

@@ -419,7 +419,8 @@ pub(crate) fn rollback_plan(place: &Place, undo: &Undo, now: &str) -> String {
         Undo::Finished { before, time } => format!(
             "will put back the old data from {} (moved there at {time})\nthe current contents of \
              {} will be moved to {}\nif the cluster has other members, roll them back \
-             too\nafterwards, restart API servers and controllers, or they will miss changes\n",
+             too\nthe revision goes back, so you must restart the clients that watch keys. To keep them \
+             working, restore every member from one member's old data directory instead\n",
             before.display(),
             place.swapped().display(),
             place.undone(now).display()

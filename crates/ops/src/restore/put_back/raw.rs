@@ -150,8 +150,12 @@ pub(super) fn run(
     let items = steps.iter().map(|step| item_of(step, &current)).chain(skipped).collect();
     let mut report = Report { context, options, target, prefix, items, doubt };
     report.show_plan(&plan)?;
+    // An earlier run may have written these Services, and failed to confirm their addresses.
+    let is_present = |it: &&KeyState| value_of(&current, &it.key) == Some(it.value());
+    let present = backup.iter().filter(|it| it.is_service() && !options.dry_run).filter(is_present);
+    let check_present = || ensure_reserved(context, (&live, &decoder), &Vec::from_iter(present));
     if steps.is_empty() {
-        return report.finish(Ok(()));
+        return report.finish(check_present());
     }
     if steps.iter().any(|step| step.state.name.is_some()) {
         context.warn(
@@ -166,7 +170,7 @@ pub(super) fn run(
         }
         result = result.and_then(|()| apply_writes(&mut report, (&live, &decoder), &steps));
     }
-    report.finish(result)
+    report.finish(result.and_then(|()| check_present()))
 }
 
 fn value_of<'a>(entries: &'a Entries, key: &[u8]) -> Option<&'a [u8]> {

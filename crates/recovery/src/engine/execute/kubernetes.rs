@@ -24,7 +24,7 @@ impl Executor<'_> {
             _ => serving,
         };
         let is_kubernetes = self.staged.as_ref().is_some_and(StagedSummary::is_kubernetes)
-            || self.survey.reports().any(|host| host.restarts_control_plane);
+            || self.survey.reports().any(|host| host.has_api_server);
         if !is_kubernetes || hosts.is_empty() {
             return None;
         }
@@ -35,12 +35,12 @@ impl Executor<'_> {
             is_ready: None,
             reason: Some(failure.message),
         };
-        let replies = hosts.iter().zip(self.ask_each::<Readiness>(hosts, &step));
-        let found = replies.map(|(at, reply)| {
+        let replies = self.ask_each::<Readiness>(hosts, &step);
+        let is_any_silent = replies.iter().any(Result::is_err);
+        let found = hosts.iter().zip(replies).map(|(at, reply)| {
             (self.survey.hosts[*at].name.clone(), reply.unwrap_or_else(unknown))
         });
         let servers = ApiServers::of(found.filter(|(_, readiness)| readiness.has_api_server));
-        let is_any_silent = hosts.iter().any(|at| self.unreachable.lock().contains(at));
         if servers.is_any_unready() || is_any_silent {
             let state = if is_any_silent { "is not known to be" } else { "is not" };
             let message = format!("Kubernetes {state} ready, although etcd is available");

@@ -7,6 +7,9 @@ use crate::member::{HostStep, StateAfterUndo};
 use crate::plan::members::is_quorum;
 use crate::plan::recover::Voter;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -77,6 +80,23 @@ impl Planner<'_> {
         let is_serving = self.survey.cluster.is_serving;
         let mut activated = self.survey.reports().filter(|host| host.is_activated);
         activated.any(|host| is_serving || host.restored.as_ref().is_none_or(|it| it.has_served))
+    }
+
+    /// The advice that returns to the newest old data with a revision bump, which a rollback cannot apply.
+    pub(super) fn restore_old_data(&self) -> Option<Advice> {
+        let Self { survey, goal } = *self;
+        let kept = survey
+            .select(|host| host.is_activated && host.fault.is_none() && !self.lacks_old_data(host));
+        let host = &survey.hosts[*survey.histories(kept).first()?.first()?];
+        let command = goal.same_hosts().location(host.set_aside.display());
+        let command = command.arg("--allow-healthy-cluster");
+        Some(advice!(
+            format!(
+                "restore the old data as a new cluster. On the host of {}, run ",
+                escape_controls(&host.name)
+            ),
+            host.host.locate(command.purpose("recover the cluster from its old data"))
+        ))
     }
 
     /// The lines of a rollback's plan about the clients that must restart.

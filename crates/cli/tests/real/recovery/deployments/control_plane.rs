@@ -1,12 +1,13 @@
 //! Tests of `recover` and `doctor` on a kubeadm node with the manifests of the whole control plane.
 
 use super::host::{Host, NAME, SNAPSHOT};
-use super::kubeadm::{LOCAL, PKI, stacked};
+use super::kubeadm::{LOCAL, PKI, stacked, while_stopped};
 use crate::harness::{BINARY, told};
 use rekindle_testkit::Version;
 use serde_json::Value;
 
 const API_SERVER: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
+const DATABASE: &str = "/var/lib/etcd/member/snap/db";
 const KEYS: &str = "/etc/kubernetes/keys.yaml";
 const GO_BACK: [&str; 4] = ["recover", SNAPSHOT, "--from=backup", "--allow-healthy-cluster"];
 
@@ -56,6 +57,19 @@ fn a_restore_from_before_a_key_rotation_needs_consent_and_reports_the_api_server
     assert!(
         host.etcdctl(LOCAL, &["endpoint", "status", "-w=json"]).contains("\"revision\":1000000")
     );
+}
+
+#[test]
+fn replace_fails_if_the_api_server_is_not_ready_and_keeps_the_new_member() {
+    let host = stacked(Version::LATEST, PKI, 3);
+    let probe = "readinessProbe: {httpGet: {host: 127.0.0.1, port: 6443, scheme: HTTPS}}";
+    host.write(API_SERVER, &format!("spec: {{containers: [{{{probe}}}]}}"));
+    let before = host.etcdctl(LOCAL, &["member", "list"]);
+    while_stopped(&host, || std::fs::write(host.path(DATABASE), "corrupt").unwrap());
+    host.rekindle(1, &["replace", "--yes", "--ready-timeout=30s"]);
+    let after = host.etcdctl(LOCAL, &["member", "list"]);
+    assert!(after != before && after.matches("started").count() == 3, "{after}");
+    host.etcdctl(LOCAL, &["put", "/key", "value"]);
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub(super) fn stacked(version: Version, pki: &str, size: usize) -> Host {
 }
 
 /// Runs `work` while the manifest is out of the kubelet's directory.
-fn while_stopped(host: &Host, work: impl FnOnce()) {
+pub(super) fn while_stopped(host: &Host, work: impl FnOnce()) {
     let held = host.path("/etc/kubernetes/etcd.yaml");
     fs::rename(host.path(MANIFEST), &held).unwrap();
     host.wait_until_etcd_has_exited();

@@ -1,12 +1,13 @@
 //! A rebuild of a whole site, and a return to the time before it.
 
+use super::host::SHARED;
 use super::host::{CRI_IS_DISABLED, Host};
 use super::site::{
-    ARCHIVE, CONFIG, DATA, ENDPOINT, NODES, Site, check_cluster, check_successor, patch_node,
-    rebuild_args,
+    ARCHIVE, CONFIG, DATA, ENDPOINT, NODES, RECOVERY_KEY, Site, check_cluster, check_successor,
+    patch_node, rebuild_args,
 };
 use crate::harness::{done, exits};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The new hosts have other addresses and no systemd-resolved. The first has the name of a lost
 /// host, whose Node has the provider ID of the lost machine.
@@ -56,6 +57,40 @@ fn needs_sshd_a_lost_site_is_rebuilt_on_hosts_that_differ() {
     assert_eq!(new.each_ref().map(Host::etcd_pid), processes);
 
     check_plans_of_a_return(first, report["source"].as_str().unwrap(), &endpoint);
+}
+
+/// The journal's last write cannot be uploaded, because it would bring back an erased key.
+#[test]
+fn needs_sshd_a_rebuild_omits_no_write_unasked() {
+    let site = Site::new();
+    let [old] = site.cluster();
+    let (key, spool) = (format!("{DATA}erased"), format!("{SHARED}/spool"));
+    done(old.etcdctl(&["put", &key, "archived"]));
+    site.back_up(std::slice::from_ref(&old));
+    old.run(&format!(
+        "rekindle capture --config={CONFIG} --archive={ARCHIVE} --spool={spool} --flush-interval=1s \
+         >/var/lib/capture.log 2>&1 &"
+    ));
+    old.wait_for("grep -q 'writing to archive' /var/lib/capture.log");
+    old.run(&format!("mv {ARCHIVE} {ARCHIVE}.away"));
+    let put = done(old.etcdctl(&["put", &key, "journaled", "-w=json"]));
+    let revision = serde_json::from_str::<Value>(&put).unwrap()["header"]["revision"].as_u64();
+    old.wait_for(&format!(
+        "find {spool} -name '*-{:020}.cut' -size +128c | grep -q .",
+        revision.unwrap()
+    ));
+    site.lose(old);
+    site.workstation.run(&format!(
+        "mv {ARCHIVE}.away {ARCHIVE}; mkdir -p /var/lib/rekindle; cp -a {spool} /var/lib/rekindle/
+         rekindle archive forget {ARCHIVE} {key} --identity={RECOVERY_KEY} --yes"
+    ));
+
+    let new = site.fresh_host("new1", 21);
+    let rebuild = format!("{} --yes", rebuild_args(&[("cp1", &new)]));
+    exits(4, site.workstation.shell(&format!("rekindle {rebuild}")));
+    assert!(new.is_fresh());
+    site.workstation.report(0, &format!("{rebuild} --accept-loss"));
+    assert!(!new.names(DATA).iter().any(|name| name == "erased"));
 }
 
 /// The data at `earlier` has the old Nodes and the old endpoint, so the plan of a return to it names

@@ -11,7 +11,7 @@ use crate::plan::recover::Voter;
 use crate::remedy::Action;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
-use rekindle_os::command::{Input, quote_for_display};
+use rekindle_os::command::quote_for_display;
 use rekindle_os::url::host_of;
 use rekindle_protocol::suggestion::Suggestion;
 
@@ -353,10 +353,6 @@ fn restored_data_is_a_quorum(planner: Planner<'_>, draft: &Draft) -> Result<(), 
 }
 
 fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
-    const OLD_DATA: Input = Input::new(
-        "OLD-DATA-DIR",
-        "the path of a member's old data directory (*.fenced-ID) on this host",
-    );
     let Planner { survey, goal } = planner;
     let id = &goal.id;
     let (lacking, intact): (Vec<_>, Vec<_>) = survey
@@ -383,18 +379,11 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
         survey.reports().filter_map(|host| host.data.as_ref()).filter(|_| survey.is_activated())
     {
         if planner.is_true(Question::Superseded(old.cluster))? {
-            let recover = goal.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
             let failure = Failure::refused(format!(
                 "cannot roll back {id}: automatic recovery is enabled for the new cluster, so the \
                  Rekindle agents would stop any etcd that starts with the old data"
             ));
-            let remedy = advice!(
-                format!(
-                    "restore the old data as a new cluster. In this command, OLD-DATA-DIR is \
-                     a member's old data directory (its name ends in .fenced-{id}): "
-                ),
-                recover.purpose("recover the cluster from its old data")
-            );
+            let remedy = planner.restore_old_data().unwrap_or_default();
             return Err(Objection::new(Reason::OldClusterSuperseded, failure.remedy(remedy)).into());
         }
     }

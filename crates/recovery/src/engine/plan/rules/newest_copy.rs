@@ -4,7 +4,7 @@
 use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Step, Stop};
 use super::half_replaced;
 use super::serving::{
-    cluster_does_not_serve, no_second_cluster_is_stopped, restored_cluster_has_no_writes,
+    cluster_does_not_serve, no_second_cluster_is_stopped, restored_cluster_was_not_used,
     unknown_service,
 };
 use crate::advice::flags::flag;
@@ -57,7 +57,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
             backup_has_no_other_history(planner, draft)?;
             no_second_cluster_is_stopped(planner, draft)
         }
-        Kind::Rollback => restored_cluster_has_no_writes(planner),
+        Kind::Rollback => restored_cluster_was_not_used(planner),
         Kind::Resume => recovery_is_unfinished(planner),
     }
 }

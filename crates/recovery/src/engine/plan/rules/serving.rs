@@ -8,6 +8,7 @@ use crate::remedy::{Action, Host};
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
 use std::collections::BTreeSet;
 
 /// The data of an available cluster is the newest, unless the user says otherwise.
@@ -153,19 +154,17 @@ fn may_be_serving(planner: Planner<'_>, silent: &[String]) -> Objection {
     unknown_service(silent, remedy).unless(statement)
 }
 
-/// A rollback sets aside all writes since the recovery, even if the restored cluster is down now.
-pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(), Stop> {
+/// A rollback sets aside all writes since the recovery, even if the restored cluster is down now. It also
+/// lowers the revision that clients have seen.
+pub(super) fn restored_cluster_was_not_used(planner: Planner<'_>) -> Result<(), Stop> {
     let Planner { survey, goal } = planner;
     if !survey.is_activated() || goal.options.allow_healthy_cluster {
         return Ok(());
     }
-    // A member that is lost, or has a released binary, may have had the only copy of a write.
-    let known = survey.reports().flat_map(|it| &it.restored).count();
-    let is_any_unknown = known < survey.restored_voters().len();
     let has_finished = goal.options.interrupted.rollback && !survey.holds_any_host();
-    let may_have_writes = |host: &SurveyedHost| {
+    let may_be_used = |host: &SurveyedHost| {
         host.restored.as_ref().map_or(host.is_activated && has_finished, |it| {
-            it.has_writes || (it.has_served && has_finished && is_any_unknown)
+            it.has_writes || (it.has_served && has_finished)
         })
     };
     let (state, flag, statement) = match survey.service(goal).map_err(Objection::passed_on)? {
@@ -177,11 +176,11 @@ pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(),
         ),
         Service::Unavailable if goal.accepts_loss() => return Ok(()),
         Service::Unavailable
-            if survey.hosts.iter().any(may_have_writes)
+            if survey.hosts.iter().any(may_be_used)
                 || (has_finished && planner.is_true(Question::RestoredWasSetBack)?) =>
         {
             (
-                "the recovered cluster may have accepted writes".to_owned(),
+                "clients may have used the recovered cluster".to_owned(),
                 "--accept-loss",
                 Statement::AcceptLoss,
             )
@@ -189,9 +188,17 @@ pub(super) fn restored_cluster_has_no_writes(planner: Planner<'_>) -> Result<(),
         Service::Unavailable => return Ok(()),
     };
     let failure = Failure::refused(format!(
-        "{state}. A rollback would lose all writes made since the recovery"
-    ))
-    .remedy(format!("add {flag} to roll back anyway"))
-    .or_again_with([flag], Action::RecoverRollback.purpose());
+        "{state}. A rollback would lose all writes made since the recovery. It would also lower the \
+         revision, so clients that watch keys would miss changes"
+    ));
+    // Programs select the suggestion by its flag, so the rollback is the first one that has it.
+    let again = ShellCommand::again().arg(flag).purpose(Action::RecoverRollback.purpose());
+    let restore = planner.restore_old_data();
+    let remedy = advice!(
+        Advice::from("choose one:").describing([again]),
+        restore.map(|it| advice!("\n  - To keep the clients working, ", it)).unwrap_or_default(),
+        format!("\n  - To roll back anyway, add {flag}. Then restart all clients that watch keys")
+    );
+    let failure = failure.remedy(remedy);
     Err(Objection::new(Reason::RollbackLosesWrites, failure).unless(statement).into())
 }

@@ -165,6 +165,7 @@ impl Facts {
         let [voters, learners] = self.roster(data);
         report.features = Features::current();
         report.restarts_control_plane = self.cluster.kubeadm;
+        report.has_api_server = self.cluster.kubeadm;
         report.has_terminal = host.terminal;
         report.client_urls = vec![host.client_url()];
         report.spare_bytes = Some(u64::MAX);
