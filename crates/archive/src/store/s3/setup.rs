@@ -191,7 +191,9 @@ mod tests {
         check("", "", &format!("AWS_PROFILE=a {ENV_KEYS}"), "error: AWS profile not found: a");
         check("", "[a]\ncanary", "AWS_PROFILE=a", "error: cannot read AWS profiles");
         check("", "[a]\naws_secret_access_key=canary", "AWS_PROFILE=a", "error: invalid AWS");
-        check("", "", "AWS_CONTAINER_CREDENTIALS_FULL_URI=http://example.invalid/", "error: ");
+        let remote = "AWS_CONTAINER_CREDENTIALS_FULL_URI=http://example.invalid/";
+        check("", "", remote, "error: ");
+        check("", "", &format!("{remote} AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=/t"), "error: ");
     }
 
     #[test]

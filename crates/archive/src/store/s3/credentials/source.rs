@@ -220,14 +220,13 @@ impl Chain<'_> {
             (None, Some(url)) => parse_url(url, FULL)?,
             (None, None) => return Ok(None),
         };
-        let token_file = get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(PathBuf::from);
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         let is_local = is_loopback(&url) || CONTAINER_HOSTS.contains(&host);
-        // Released versions accept any address together with a token file.
-        if url.scheme() == "http" && !is_local && token_file.is_none() {
+        if url.scheme() == "http" && !is_local {
             return Err(format!("{FULL} must use https://, or a loopback, ECS or EKS address"));
         }
         let token = get("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(str::to_owned);
+        let token_file = get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(PathBuf::from);
         Ok(Some(Source::Container(Container { url, token, token_file })))
     }
 
