@@ -1,5 +1,7 @@
 //! Escapes keys and values for display on a terminal.
 
+use std::fmt::Write;
+
 /// Invisible characters that affect how text is displayed, such as direction marks and joiners.
 const INVISIBLE_CHARS: [std::ops::RangeInclusive<char>; 7] = [
     '\u{ad}'..='\u{ad}',
@@ -77,14 +79,8 @@ fn escape(bytes: &[u8], stays: impl Fn(char) -> bool) -> String {
 }
 
 fn push_hex_escapes(text: &mut String, bytes: &[u8]) {
-    const DIGITS: [char; 16] =
-        ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', 'a', 'b', 'c', 'd', 'e', 'f'];
     for byte in bytes {
-        text.push_str("\\x");
-        text.extend(
-            [byte >> 4, byte & 15]
-                .map(|digit| DIGITS.get(usize::from(digit)).copied().unwrap_or('?')),
-        );
+        let _ = write!(text, "\\x{byte:02x}");
     }
 }
 

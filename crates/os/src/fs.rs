@@ -38,12 +38,18 @@ pub fn read_small(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     read_bounded(File::open(path)?)
 }
 
-/// Reads a small text file that a user names.
+/// Reads all of `input` as text, without its byte order mark.
 ///
 /// # Errors
-/// As for [`read_bounded`], or the file is not UTF-8.
+/// As for [`read_bounded`], or the input is not UTF-8.
+pub fn read_bounded_text(input: impl Read) -> io::Result<String> {
+    let text = io::read_to_string(read_bounded(input)?.as_slice())?;
+    Ok(crate::text::without_bom(&text).to_owned())
+}
+
+/// Reads a small text file that a user names, as [`read_bounded_text`] does.
 pub fn read_small_text(path: impl AsRef<Path>) -> io::Result<String> {
-    io::read_to_string(read_small(path)?.as_slice())
+    read_bounded_text(File::open(path)?)
 }
 
 const PARTIAL_SUFFIX: &str = ".part";
@@ -234,6 +240,13 @@ mod tests {
     fn an_endless_file_is_refused() {
         assert_eq!(read_small("/dev/zero").unwrap_err().kind(), io::ErrorKind::FileTooLarge);
         assert!(read_bounded(io::repeat(0).take(SMALL_FILE_BYTES_MAX)).is_ok());
+    }
+
+    #[test]
+    fn text_is_utf_8_and_loses_its_byte_order_mark() {
+        assert_eq!(read_bounded_text("\u{feff}a\r\n".as_bytes()).unwrap(), "a\r\n");
+        let utf_16 = read_bounded_text(b"\xff\xfea\0".as_slice());
+        assert_eq!(utf_16.unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 
     #[test]

@@ -100,7 +100,7 @@ impl<T: Clone> Reloading<T> {
 pub fn read_secret_line(path: &Path) -> Result<String, String> {
     let shown = path.display();
     let text = read_small_text(path).map_err(|error| format!("reading {shown}: {error}"))?;
-    match text.trim_start_matches('\u{feff}').lines().next() {
+    match text.lines().next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
         _ => Err(format!("secret file {shown} is empty: write the value on its first line")),
     }

@@ -1,4 +1,4 @@
-//! Escapes text from etcd or from users for terminals and logs, and formats numbers and errors.
+//! Escapes, quotes and truncates text from etcd or from users, and formats numbers and errors.
 
 use std::borrow::Cow;
 use std::error::Error;
@@ -7,6 +7,7 @@ use std::io;
 use std::ops::RangeInclusive;
 
 /// Invisible characters that affect how text is displayed, such as direction marks and joiners.
+/// The pure crate `browse` has the same table, and a test in `ops` compares the two.
 const INVISIBLE_CHARS: [RangeInclusive<char>; 7] = [
     '\u{ad}'..='\u{ad}',
     '\u{61c}'..='\u{61c}',
@@ -48,6 +49,39 @@ fn escape(text: &str, stays: impl Fn(char) -> bool) -> Cow<'_, str> {
         }
     }
     Cow::Owned(escaped)
+}
+
+/// Removes the byte order mark that some editors write at the start of a file.
+pub fn without_bom(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}')
+}
+
+/// Keeps the first `chars` characters, and appends `…` if there were more.
+pub fn truncate(text: &str, chars: usize) -> String {
+    match text.char_indices().nth(chars) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
+/// Like [`truncate`], but the limit is in bytes and includes the `…`.
+pub fn truncate_bytes(text: &str, bytes: usize) -> String {
+    if text.len() <= bytes {
+        return text.to_owned();
+    }
+    let end = text.floor_char_boundary(bytes.saturating_sub('…'.len_utf8()));
+    format!("{}…", &text[..end])
+}
+
+/// Formats text as a double-quoted YAML scalar. A JSON string is not enough: it may contain control
+/// characters such as DEL, which YAML parsers reject.
+pub fn yaml_quote(text: &str) -> String {
+    let escape = |letter: char| match letter {
+        '"' | '\\' => format!("\\{letter}"),
+        _ if is_printable(letter) => letter.to_string(),
+        _ => format!("\\u{:04x}", u32::from(letter)),
+    };
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
 }
 
 /// Formats a size as etcd's tools do: powers of 1000, with two significant digits.
@@ -163,6 +197,12 @@ mod tests {
             [revision_range(7, 7), revision_range(7, 9)],
             ["revision 7", "revisions 7 to 9"]
         );
+    }
+
+    #[test]
+    fn truncation_keeps_whole_characters() {
+        assert_eq!([3, 2].map(|chars| truncate("äöü", chars)), ["äöü", "äö…"]);
+        assert_eq!([8, 7, 6].map(|bytes| truncate_bytes("äöüß", bytes)), ["äöüß", "äö…", "ä…"]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Makes text from errors, etcd and users safe to send in an alert.
 
-use rekindle_os::text::{escape_controls, join_lines};
+use rekindle_os::text::{escape_controls, join_lines, truncate};
 
 /// Maximum length of a summary, in characters.
 const SUMMARY_CHARS_MAX: usize = 1000;
@@ -19,12 +19,7 @@ pub(super) fn without_secrets(text: &str) -> String {
 /// Like [`without_secrets`], but also limits the length. Do not use it for a remedy: a command that
 /// has lost its last flags can do something else.
 pub(super) fn sanitize(text: &str) -> String {
-    let mut text = without_secrets(text);
-    if let Some((end, _)) = text.char_indices().nth(SUMMARY_CHARS_MAX) {
-        text.truncate(end);
-        text.push('…');
-    }
-    text
+    truncate(&without_secrets(text), SUMMARY_CHARS_MAX)
 }
 
 fn redact(word: &str) -> String {

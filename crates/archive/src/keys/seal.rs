@@ -149,7 +149,6 @@ impl Identity {
     /// # Errors
     /// [`KeyError`] if the file has no key, or has an invalid or unsupported one.
     pub fn parse_file(text: &str) -> Result<Vec<Self>, KeyError> {
-        let text = text.trim_start_matches('\u{feff}');
         let begins = |head: &str| text.trim_start().starts_with(head);
         if begins("age-encryption.org/") || begins("-----BEGIN AGE ENCRYPTED FILE-----") {
             return Err(KeyError::Passphrase);

@@ -6,7 +6,7 @@ use rekindle_import::OutputForm;
 use rekindle_ops::backup::preflight::validate_destination;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_os::fs::{read_bounded, read_small_text};
+use rekindle_os::fs::{read_bounded_text, read_small_text};
 use rekindle_protocol::exit::Code;
 use std::path::{Path, PathBuf};
 
@@ -68,7 +68,7 @@ fn find_problems(converted: &str) -> Vec<String> {
 
 fn read_input(path: &Path) -> std::io::Result<String> {
     match path.to_str() {
-        Some("-") => std::io::read_to_string(read_bounded(std::io::stdin())?.as_slice()),
+        Some("-") => read_bounded_text(std::io::stdin()),
         _ => read_small_text(path),
     }
 }

@@ -14,12 +14,13 @@ use rekindle_ops::runtime::options::StorageOptions;
 use rekindle_ops::runtime::report::{Field, Report};
 use rekindle_ops::runtime::text::{self, group_digits};
 use rekindle_ops::runtime::time::parse_time;
+use rekindle_os::text::truncate;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Maximum length of a failure reason in the table, in characters.
+/// Maximum length of a failure reason in the table, in characters. `-w json` has the full text.
 const MAX_REASON_CHARS: usize = 100;
 
 /// Show the agent's scheduled job runs and their results
@@ -160,14 +161,6 @@ fn configured_records(
     Ok(all.into_values().collect())
 }
 
-/// Truncates `text` to [`MAX_REASON_CHARS`] for the table. `-w json` has the full text.
-fn truncate_reason(text: &str) -> String {
-    match text.char_indices().nth(MAX_REASON_CHARS) {
-        Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
-        None => text.to_owned(),
-    }
-}
-
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct RecordsReport {
@@ -188,7 +181,9 @@ impl Report for RecordsReport {
         let row = |record: &Record| {
             let took = record.ended.duration_since(record.began);
             let made = match &record.reason {
-                Some(reason) => truncate_reason(reason.lines().next().unwrap_or_default()),
+                Some(reason) => {
+                    truncate(reason.lines().next().unwrap_or_default(), MAX_REASON_CHARS)
+                }
                 None => record.summary().unwrap_or_default(),
             };
             vec![

@@ -169,7 +169,6 @@ const S3_CREDENTIAL_VARS: &[&str] = &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KE
 /// # Errors
 /// Returns a [`ConvertError`] if the input is not recognised or configures no backup.
 pub fn convert(text: &str, path: &str, form: OutputForm) -> Result<String, ConvertError> {
-    let text = text.trim_start_matches('\u{feff}');
     let (mut known, mut skipped) = (Vec::new(), Vec::new());
     for document in parse_documents(text) {
         let mut found = from_document(&document, path);

@@ -1,6 +1,7 @@
 //! Writes converted settings as an agent configuration for the user to edit.
 
 use super::{Bucket, Cluster, Job, OutputForm, Settings, indexed_name};
+use rekindle_os::text::yaml_quote;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
@@ -149,9 +150,4 @@ pub(super) fn write_line(text: &mut String, indent: usize, content: &str) {
     // A line break from the input would end a comment.
     let content = content.replace(char::is_control, " ");
     let _ = writeln!(text, "{:indent$}{content}", "");
-}
-
-/// Quotes any text for YAML. A JSON string is a valid YAML string.
-pub(super) fn yaml_quote(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
 }

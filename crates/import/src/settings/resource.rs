@@ -1,9 +1,10 @@
 //! Writes converted settings as resources for the operator.
 
-use super::render::{header, write_field, write_line, write_list, yaml_quote};
+use super::render::{header, write_field, write_line, write_list};
 use super::{Bucket, Cluster, Job, OutputForm, Settings, indexed_name};
 use rekindle_os::command::quote_for_display;
 use rekindle_os::provider::Provider;
+use rekindle_os::text::yaml_quote;
 
 /// Writes one `EtcdBackupConfiguration` per job. `kubectl explain ebc.spec` describes the fields.
 pub(super) fn to_yaml(settings: &[Settings]) -> String {

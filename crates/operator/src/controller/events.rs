@@ -35,8 +35,7 @@ impl Recorder {
         object: &ObjectReference,
     ) -> Result<(), kube::Error> {
         let mut note = event.note.clone().unwrap_or_default();
-        let end = (0..=NOTE_BYTES_MAX).rfind(|end| note.is_char_boundary(*end));
-        note.truncate(end.unwrap_or_default());
+        note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
         let recorder = self.recorder_for(&note);
         let event = Event {
             type_: event.type_,

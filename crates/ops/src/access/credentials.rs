@@ -146,9 +146,9 @@ fn read_error(name: &str, path: &Path, error: &std::io::Error) -> Failure {
 fn read_json_fields(path: &Path, name: &str) -> Result<BTreeMap<String, String>, Failure> {
     let bytes =
         rekindle_os::fs::read_small(path).map_err(|error| read_error(name, path, &error))?;
-    let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    let json = rekindle_os::text::without_bom(std::str::from_utf8(&bytes).unwrap_or_default());
     // The parser's error is not shown, because it could quote a secret.
-    let Ok(Value::Object(fields)) = serde_json::from_slice(json) else {
+    let Ok(Value::Object(fields)) = serde_json::from_str(json) else {
         let message =
             format!("credentials file {} (from {name}) is not a JSON object", path.display());
         return Err(Failure::new(Code::BadData, message)
@@ -180,9 +180,8 @@ fn read_directory_fields(
         if paths.contains(&path) {
             let text = rekindle_os::fs::read_small_text(&path);
             let text = text.map_err(|error| read_error(name, &path, &error))?;
-            // Editors add a final line break and sometimes a byte order mark. Neither is part of
-            // the value.
-            let text = text.trim_start_matches('\u{feff}').trim();
+            // Editors add a final line break, which is not part of the value.
+            let text = text.trim();
             found.extend((!text.is_empty()).then(|| ((*field).to_owned(), text.to_owned())));
         }
     }

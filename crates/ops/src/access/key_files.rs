@@ -390,7 +390,7 @@ fn read_key_text(
     file.take(MAX_KEY_FILE_BYTES as u64).read_to_end(&mut bytes).map_err(failure)?;
     let text = std::str::from_utf8(&bytes)
         .map_err(|_| Failure::usage(format!("key file {} is not UTF-8 text", path.display())))?;
-    Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
+    Ok(Zeroizing::new(rekindle_os::text::without_bom(text).to_owned()))
 }
 
 /// A newly written key file. It is removed on drop unless [`Self::keep`] was called.

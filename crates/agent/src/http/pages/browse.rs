@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 use rekindle_config::Role;
 use rekindle_os::command::ShellCommand;
-use rekindle_os::text::count;
+use rekindle_os::text::{count, truncate};
 use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::jobs::browse::{
     Change, Difference, Differences, History, Key, Keys, Prefix, Prefixes, Sum, Version,
@@ -353,19 +353,12 @@ fn versions(request: &ApiRequest, key: &str, history: &History) -> Markup {
 fn change(change: &Change) -> Markup {
     let value = |value: &Option<Value>| match value {
         None => html! { em { "not set" } },
-        Some(Value::String(text)) => html! { code { (truncate(text)) } },
-        Some(value) => html! { code { (truncate(&value.to_string())) } },
+        Some(Value::String(text)) => html! { code { (truncate(text, VALUE_CHARS_MAX)) } },
+        Some(value) => html! { code { (truncate(&value.to_string(), VALUE_CHARS_MAX)) } },
     };
     html! {
         @if !change.field.is_empty() { (change.field) ": " }
         (value(&change.before)) " → " (value(&change.after))
-    }
-}
-
-fn truncate(text: &str) -> String {
-    match text.char_indices().nth(VALUE_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", text.get(..end).unwrap_or(text)),
-        None => text.to_owned(),
     }
 }
 

@@ -9,6 +9,10 @@ use crate::monitor::causes::group_by_cause;
 use crate::monitor::overview::{ClusterView, How, Standing, headline};
 use crate::state::alert::Alarm;
 use maud::{Markup, html};
+use rekindle_os::text::truncate;
+
+/// Maximum length of a message in the table. The cluster's own page shows it in full.
+const MESSAGE_CHARS_MAX: usize = 90;
 
 /// Renders the list of clusters, or redirects to the cluster if there is only one.
 pub(in super::super) fn index(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
@@ -75,10 +79,10 @@ fn clusters(views: &[ClusterView], request: &ApiRequest) -> Markup {
             html! { @match view.restore_seconds { Some(time) => { (format!("{time:.1} s")) }, None => "–" } },
             html! {
                 @match &*group_by_cause(&view.alarms) {
-                    [] if !view.protection.is_protected => (truncate(no_backup_reason(view))),
+                    [] if !view.protection.is_protected => (truncate(no_backup_reason(view), MESSAGE_CHARS_MAX)),
                     [] => span .quiet { "none" },
                     [first, others @ ..] => {
-                        (capitalize(&truncate(&first.summary())))
+                        (capitalize(&truncate(&first.summary(), MESSAGE_CHARS_MAX)))
                         @if !others.is_empty() { span .quiet { " and " (others.len()) " more" } }
                     }
                 }
@@ -92,13 +96,4 @@ fn clusters(views: &[ClusterView], request: &ApiRequest) -> Markup {
 fn no_backup_reason(view: &ClusterView) -> &str {
     let failure = view.destinations.iter().find_map(|it| it.failure.as_deref());
     failure.unwrap_or(&view.verdict)
-}
-
-/// Truncates a message for the table. The cluster's own page shows it in full.
-fn truncate(text: &str) -> String {
-    const MOST: usize = 90;
-    match text.char_indices().nth(MOST) {
-        Some((end, _)) => format!("{}…", text.get(..end).unwrap_or(text)),
-        None => text.to_owned(),
-    }
 }

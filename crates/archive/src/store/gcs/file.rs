@@ -93,5 +93,5 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     let mut text = String::new();
     let read = File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_string(&mut text));
     read.map_err(|error| format!("reading {}: {error}", path.display()))?;
-    Ok(text)
+    Ok(rekindle_os::text::without_bom(&text).to_owned())
 }

@@ -109,7 +109,7 @@ fn a_changed_credential_file_is_read_again() {
     cloud.check(&store, &["subject_token=first;"]);
     cloud.write("credentials.json", "{");
     assert_eq!(cloud.check(&store, &["Bearer federated"]), 1, "a half-written file is ignored");
-    cloud.write("credentials.json", &account("second").to_string());
+    cloud.write("credentials.json", &format!("\u{feff}{}\r\n", account("second")));
     cloud.check(&store, &["subject_token=second;"]);
 }
 

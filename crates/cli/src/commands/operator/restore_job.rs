@@ -8,7 +8,7 @@ use rekindle_operator::workloads::SECRET_MOUNT_PATH;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::panics::{self, Panicked};
-use rekindle_os::text::{escape_controls, join_lines};
+use rekindle_os::text::{escape_controls, join_lines, truncate_bytes};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::{
     OUTCOME_BYTES_MAX, OUTCOME_PATH, Outcome, REQUEST_VARIABLE, Request, SourceUse,
@@ -103,9 +103,7 @@ fn encode(mut outcome: Outcome) -> String {
         }
         let longest = texts(&mut outcome).iter_mut().max_by_key(|text| text.len());
         if let Some(text) = longest.filter(|text| text.len() > TEXT_BYTES_MIN) {
-            let kept = text.char_indices().map(|(at, _)| at).find(|at| *at >= text.len() * 3 / 4);
-            text.truncate(kept.unwrap_or_default());
-            text.push('…');
+            *text = truncate_bytes(text, text.len() * 3 / 4);
         } else if let Outcome::Planned { warnings, .. }
         | Outcome::ReplacementPlanned { warnings, .. } = &mut outcome
             && !warnings.is_empty()

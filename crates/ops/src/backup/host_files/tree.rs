@@ -18,7 +18,8 @@ pub(super) trait FileTree {
     fn list(&self, directory: &Path) -> Vec<PathBuf>;
 
     fn read_text(&self, path: &Path) -> Option<String> {
-        String::from_utf8(self.read(path)?).ok()
+        let text = String::from_utf8(self.read(path)?).ok()?;
+        Some(rekindle_os::text::without_bom(&text).to_owned())
     }
 }
 

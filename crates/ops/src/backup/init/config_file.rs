@@ -2,6 +2,7 @@
 
 use super::paths::SetupPaths;
 use rekindle_archive::Location;
+use rekindle_os::text::yaml_quote;
 use std::path::Path;
 
 /// Keys of one YAML mapping, with values that are already quoted.
@@ -79,14 +80,7 @@ pub(super) fn quote(text: &str) -> String {
     if starts_well && text.contains('/') && text.chars().all(is_plain) && !text.ends_with(':') {
         return text.to_owned();
     }
-    let escape = |c: char| match c {
-        '"' | '\\' => format!("\\{c}"),
-        _ if c.is_control() || "\u{2028}\u{2029}\u{feff}".contains(c) => {
-            format!("\\u{:04x}", u32::from(c))
-        }
-        _ => c.to_string(),
-    };
-    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+    yaml_quote(text)
 }
 
 pub(super) fn quote_path(path: &Path) -> String {

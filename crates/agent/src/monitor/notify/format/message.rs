@@ -1,7 +1,7 @@
 //! An alert as plain text and commands, short enough for every chat service.
 
 use crate::state::alert::{Alarm, Severity};
-use rekindle_os::text::{escape_controls, escape_controls_in_lines};
+use rekindle_os::text::{escape_controls, escape_controls_in_lines, truncate_bytes};
 
 /// Limits in bytes, which also bound characters and UTF-16 units. With every character escaped, a
 /// message stays within Discord's limits: 4096 characters for an embed and 6000 in total.
@@ -68,17 +68,7 @@ impl Message {
 
 /// Formats text as one line of at most `max` bytes, without control characters.
 pub(super) fn one_line(text: &str, max: usize) -> String {
-    truncate(&escape_controls(&text.replace('\n', " ")), max)
-}
-
-/// Shortens text to at most `max` bytes, at a character boundary.
-pub(super) fn truncate(text: &str, max: usize) -> String {
-    if text.len() <= max {
-        return text.to_owned();
-    }
-    let fits = |(start, letter): &(usize, char)| start + letter.len_utf8() + ELLIPSIS.len() <= max;
-    let kept = text.char_indices().take_while(fits).map(|(_, letter)| letter);
-    kept.chain(ELLIPSIS.chars()).collect()
+    truncate_bytes(&escape_controls(&text.replace('\n', " ")), max)
 }
 
 /// Splits a remedy, in which code is between backticks.
@@ -118,7 +108,7 @@ fn shorten(parts: Vec<Part>) -> Vec<Part> {
             break;
         }
         let part = match part {
-            Part::Text(text) => Part::Text(truncate(&text, room)),
+            Part::Text(text) => Part::Text(truncate_bytes(&text, room)),
             Part::Code(code) if code.len() > room => Part::Text(COMMAND_OMITTED.to_owned()),
             code @ Part::Code(_) => code,
         };

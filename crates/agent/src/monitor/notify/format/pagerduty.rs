@@ -1,7 +1,8 @@
 //! Events for the PagerDuty Events API v2.
 
-use super::message::{COMMAND_OMITTED, one_line, truncate};
+use super::message::{COMMAND_OMITTED, one_line};
 use crate::state::alert::Alarm;
+use rekindle_os::text::truncate_bytes;
 use serde_json::{Value, json};
 
 /// PagerDuty's limit for `payload.summary`.
@@ -31,7 +32,7 @@ pub(super) fn event(alarm: &Alarm, resolved: bool, host: &str, incident_host: &s
         "timestamp": since,
         "class": name,
         "custom_details": {
-            "summary": truncate(summary, DETAIL_MAX), "remedy": remedy, "agent": host,
+            "summary": truncate_bytes(summary, DETAIL_MAX), "remedy": remedy, "agent": host,
         },
     });
     if !subject.is_empty() {

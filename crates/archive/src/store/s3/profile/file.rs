@@ -17,7 +17,7 @@ pub(super) fn parse(text: &str) -> Result<Sections, String> {
     let mut header = None;
     // The indentation and name of the last setting that is not nested.
     let mut parent: Option<(usize, String)> = None;
-    for (index, raw) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+    for (index, raw) in rekindle_os::text::without_bom(text).lines().enumerate() {
         let invalid = |expected: &str| format!("line {}: expected {expected}", index + 1);
         let (line, indent) = (raw.trim(), raw.len() - raw.trim_start().len());
         if line.is_empty() || line.starts_with(['#', ';']) {
