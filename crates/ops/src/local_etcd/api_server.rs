@@ -5,7 +5,6 @@ use super::manifest::pod::Pod;
 use super::settings::{SettingSource, Settings};
 use super::static_pod::host_path;
 use crate::runtime::error::Failure;
-use rekindle_config::etcd_flags::flags_from_args;
 use rekindle_os::url::EtcdUrl;
 use std::path::{Path, PathBuf};
 
@@ -26,14 +25,12 @@ pub(super) struct ApiServer {
 impl ApiServer {
     /// Reads a manifest. `None` if it is not that of an API server with `--etcd-servers`.
     pub(super) fn read(host: &Host, path: &Path) -> Result<Option<Self>, Failure> {
-        let pod = serde_saphyr::from_str::<Pod>(&host.read(path)?).ok();
-        let Some(container) = pod.and_then(|pod| pod.resolve_named("kube-apiserver")) else {
+        let pod = Pod::parse(&host.read(path)?);
+        let Some(container) = pod.and_then(|pod| pod.resolve_component("kube-apiserver")) else {
             return Ok(None);
         };
-        // Older kOps versions pass the whole command line to a shell.
-        let words = container.argv.iter().flat_map(|word| word.split_whitespace());
         let (source, mut settings) = (SettingSource::Manifest(path.into()), Settings::default());
-        for (name, value) in flags_from_args(words) {
+        for (name, value) in container.command_flags() {
             let name = match name.as_str() {
                 "etcd-cafile" => "ca-file",
                 "etcd-certfile" => "cert-file",

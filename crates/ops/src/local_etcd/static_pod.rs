@@ -3,14 +3,14 @@
 use super::config_file;
 use super::host::Host;
 use super::manifest::Manifest;
-use super::manifest::pod::EtcdContainer;
+use super::manifest::pod::ResolvedContainer;
 use super::model::{LocalEtcd, Supervisor};
 use super::settings::{HostPath, SettingSource, Settings, Variables};
 use super::shell::Launch;
 use std::path::Path;
 
 /// Maps a path in a container to the host.
-pub(super) fn host_path(container: &EtcdContainer, path: &Path) -> HostPath {
+pub(super) fn host_path(container: &ResolvedContainer, path: &Path) -> HostPath {
     match container.host_path(path) {
         Ok(path) => HostPath { path, doubt: None },
         Err(reason) => HostPath { path: path.to_owned(), doubt: Some(reason) },

@@ -1,8 +1,9 @@
 //! Asks the kube-apiserver that runs as a static pod on this host whether it is ready.
 
-use super::{ServiceManager, current_manifest_path, flags_from_args};
+use super::{ServiceManager, current_manifest_path};
 use rekindle_client::probe_http;
 use rekindle_config::static_pod::KUBEADM_PATH;
+use rekindle_ops::local_etcd::manifest::pod::{HttpGet, Pod};
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::error::Failure;
 use serde::{Deserialize, Serialize};
@@ -22,39 +23,6 @@ pub(crate) struct Readiness {
     pub is_ready: Option<bool>,
     /// Why the API server is not known to be ready.
     pub reason: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Pod {
-    spec: PodSpec,
-}
-
-#[derive(Deserialize)]
-struct PodSpec {
-    containers: Vec<Container>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Container {
-    command: Vec<String>,
-    args: Vec<String>,
-    readiness_probe: Probe,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Probe {
-    http_get: HttpGet,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct HttpGet {
-    host: Option<String>,
-    scheme: Option<String>,
-    /// A number, or the name of a container port.
-    port: serde_json::Value,
 }
 
 /// The manifest of the API server on the host of this etcd, if there is one.
@@ -106,20 +74,17 @@ pub(crate) fn wait_until_ready(
 
 /// The URL of the API server in a manifest: that of its readiness probe, completed from its flags.
 fn address(manifest: &str) -> Option<String> {
-    let pod: Pod = serde_saphyr::from_str(manifest).ok()?;
-    pod.spec.containers.into_iter().find_map(|container| {
-        let words = container.command.iter().chain(&container.args);
-        let flags = flags_from_args(words.map(String::as_str));
-        let HttpGet { host, scheme, port } = container.readiness_probe.http_get;
-        let port = port.as_u64().or_else(|| flags.get("secure-port")?.parse().ok())?;
-        let bound = flags.get("bind-address").filter(|it| !["0.0.0.0", "::"].contains(&&***it));
-        let host = host.as_ref().or(bound).map_or("127.0.0.1", String::as_str);
-        let scheme = scheme.map_or("https".to_owned(), |scheme| scheme.to_lowercase());
-        Some(if host.contains(':') {
-            format!("{scheme}://[{host}]:{port}")
-        } else {
-            format!("{scheme}://{host}:{port}")
-        })
+    let container = Pod::parse(manifest)?.resolve_component("kube-apiserver")?;
+    let flags = container.command_flags();
+    let HttpGet { host, scheme, port } = container.readiness_probe.unwrap_or_default();
+    let port = port.as_u64().or_else(|| flags.get("secure-port")?.parse().ok())?;
+    let bound = flags.get("bind-address").filter(|it| !["0.0.0.0", "::"].contains(&&***it));
+    let host = host.as_ref().or(bound).map_or("127.0.0.1", String::as_str);
+    let scheme = scheme.map_or("https".to_owned(), |scheme| scheme.to_lowercase());
+    Some(if host.contains(':') {
+        format!("{scheme}://[{host}]:{port}")
+    } else {
+        format!("{scheme}://{host}:{port}")
     })
 }
 
@@ -139,5 +104,12 @@ mod tests {
             let found = address(&format!("spec: {{containers: [{{{container}}}]}}"));
             assert_eq!(found, want.map(|it| format!("https://{it}")), "{container}");
         }
+    }
+
+    #[test]
+    fn the_probe_of_a_sidecar_is_not_that_of_the_api_server() {
+        let manifest = "spec: {containers: [{name: kms, readinessProbe: {httpGet: {port: 8080}}}, \
+                        {command: [/bin/kube-apiserver, --secure-port=6443]}]}";
+        assert_eq!(address(manifest).unwrap(), "https://127.0.0.1:6443");
     }
 }

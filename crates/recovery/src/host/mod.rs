@@ -19,8 +19,7 @@ pub(crate) use exit::{EtcdExit, ExitWatch, V2_REMEDY, full_disk_failure};
 pub(crate) use installed::version_of;
 pub(crate) use join::is_plain_value;
 pub use rekindle_config::etcd_flags::{
-    Flags, StartSettings, env_var_name, flags_from_args, flags_from_env, forces_new_cluster,
-    is_etcd,
+    Flags, StartSettings, env_var_name, flags_from_env, forces_new_cluster, is_etcd,
 };
 pub use rekindle_config::static_pod::{current_manifest_path, patch};
 pub(crate) use start_command::StartCommand;

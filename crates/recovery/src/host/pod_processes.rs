@@ -1,8 +1,8 @@
 //! Finds and ends the processes of static pods. A container runtime stops listing a container before it exits.
 
 use super::{HostError, START_STOP_TIMEOUT};
+use rekindle_ops::local_etcd::manifest::pod::Pod;
 use rustix::process::{Pid, Signal, kill_process};
-use serde::Deserialize;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -27,54 +27,12 @@ pub(super) const PATIENCE: Patience = Patience {
     timeout: START_STOP_TIMEOUT,
 };
 
-#[derive(Deserialize)]
-struct Pod {
-    spec: PodSpec,
-}
-
-#[derive(Deserialize)]
-struct PodSpec {
-    containers: Vec<Container>,
-    #[serde(default)]
-    volumes: Vec<Volume>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Volume {
-    name: String,
-    host_path: Option<HostPath>,
-}
-
-#[derive(Deserialize)]
-struct HostPath {
-    path: PathBuf,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct VolumeMount {
-    name: String,
-    mount_path: String,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Container {
-    #[serde(default)]
-    command: Vec<String>,
-    #[serde(default)]
-    args: Vec<String>,
-    #[serde(default)]
-    volume_mounts: Vec<VolumeMount>,
-}
-
 /// The process that a container runs.
 struct Program<'a> {
     manifest: &'a Path,
     line: Vec<String>,
-    /// Each path in the container, with the host's path that is mounted there.
-    mounts: Vec<(String, PathBuf)>,
+    /// Each path in the container, with the host's path that is mounted there, if any.
+    mounts: Vec<(PathBuf, Option<PathBuf>)>,
 }
 
 /// Waits until the processes of `manifests`, which the kubelet no longer has, have exited.
@@ -147,16 +105,10 @@ fn programs(manifests: &[PathBuf]) -> Vec<Program<'_>> {
     let mut programs = Vec::new();
     for manifest in manifests {
         let text = std::fs::read_to_string(manifest).unwrap_or_default();
-        let Ok(Pod { spec }) = serde_saphyr::from_str(&text) else { continue };
-        let with_host_path = |mount: VolumeMount| {
-            let volume = spec.volumes.iter().find(|volume| volume.name == mount.name)?;
-            Some((mount.mount_path, volume.host_path.as_ref()?.path.clone()))
-        };
-        programs.extend(spec.containers.into_iter().map(|it| Program {
-            manifest,
-            line: [it.command, it.args].concat(),
-            mounts: it.volume_mounts.into_iter().filter_map(with_host_path).collect(),
-        }));
+        let Some(pod) = Pod::parse(&text) else { continue };
+        for container in pod.resolve_all() {
+            programs.push(Program { manifest, line: container.argv, mounts: container.mounts });
+        }
     }
     programs.retain(|program| !program.line.is_empty());
     programs
@@ -176,8 +128,8 @@ impl Program<'_> {
     fn has_own_files(&self, pid: u32) -> bool {
         let id = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
         self.mounts.iter().any(|(inside, on_host)| {
-            let seen = id(format!("/proc/{pid}/root{inside}").as_ref());
-            seen.is_some() && seen == id(on_host)
+            let seen = id(format!("/proc/{pid}/root{}", inside.display()).as_ref());
+            seen.is_some() && seen == on_host.as_deref().and_then(id)
         })
     }
 

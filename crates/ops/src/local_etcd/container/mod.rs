@@ -11,7 +11,7 @@
 
 use super::host::Host;
 use super::manifest::Manifest;
-use super::manifest::pod::{EtcdContainer, has_reference};
+use super::manifest::pod::{ResolvedContainer, has_reference};
 use rekindle_config::etcd_flags::is_etcd;
 use rekindle_os::exec::is_executable;
 use serde::Deserialize;
@@ -154,7 +154,7 @@ impl RuntimeSpec {
     }
 
     /// Whether the program is etcd, with the manifest's arguments and variables.
-    fn runs(&self, etcd: &EtcdContainer) -> bool {
+    fn runs(&self, etcd: &ResolvedContainer) -> bool {
         let SpecProcess { args, env, .. } = &self.process;
         // The image's entrypoint precedes the arguments of a manifest without a command.
         let Some(start) = args.len().checked_sub(etcd.argv.len()) else { return false };

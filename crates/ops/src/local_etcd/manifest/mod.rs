@@ -6,14 +6,14 @@
 //! A command that changes data uses [`Manifest::setting`] and [`Manifest::directory`], which fail
 //! unless the value is exactly what etcd will use. [`Manifest::flag`] is a best effort.
 
-pub(crate) mod pod;
+pub mod pod;
 mod remembered;
 mod stray;
 
 pub use stray::{stray_etcd_manifests, stray_manifests};
 
 use crate::runtime::error::Failure;
-use pod::{EtcdContainer, Pod, has_reference};
+use pod::{Pod, ResolvedContainer, has_reference};
 use rekindle_config::etcd_flags::{Flags, StartSettings, env_var_name};
 use rekindle_config::static_pod::{current_manifest_path, patch};
 use rekindle_os::advice;
@@ -35,7 +35,7 @@ pub struct Manifest {
     /// Path of the manifest while its pod runs.
     pub path: PathBuf,
     yaml: String,
-    pub(super) etcd: EtcdContainer,
+    pub(super) etcd: ResolvedContainer,
 }
 
 impl Manifest {

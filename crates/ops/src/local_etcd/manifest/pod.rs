@@ -1,4 +1,4 @@
-//! The pod fields that determine how etcd starts, interpreted as the kubelet does.
+//! The pod fields that determine how etcd or another component starts, interpreted as the kubelet does.
 
 use rekindle_config::etcd_flags::{Flags, flags_from_args, flags_from_env, is_etcd};
 use rekindle_launch::{EnvValue, Word};
@@ -7,12 +7,24 @@ use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+/// The manifest of a static pod.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Pod {
+pub struct Pod {
     #[serde(default)]
-    pub kind: String,
+    pub(super) kind: String,
+    /// The pod's identity.
+    pub metadata: Option<Metadata>,
     spec: PodSpec,
+}
+
+/// The identity of a pod.
+#[derive(Deserialize)]
+pub struct Metadata {
+    /// The name, to which the kubelet appends the node's.
+    pub name: Option<String>,
+    /// `None` means `default`.
+    pub namespace: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -41,6 +53,25 @@ struct Container {
     env_from: Vec<IgnoredAny>,
     #[serde(default)]
     volume_mounts: Vec<VolumeMount>,
+    readiness_probe: Option<Probe>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Probe {
+    http_get: Option<HttpGet>,
+}
+
+/// The request of an HTTP probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct HttpGet {
+    /// `None` means the pod's address.
+    pub host: Option<String>,
+    /// `HTTP` or `HTTPS`.
+    pub scheme: Option<String>,
+    /// A number, or the name of a container port.
+    pub port: serde_json::Value,
 }
 
 #[derive(Deserialize)]
@@ -75,9 +106,12 @@ pub(crate) struct HostPath {
     pub kind: Option<String>,
 }
 
-/// The etcd container, as the kubelet would start it.
+/// A container, as the kubelet would start it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct EtcdContainer {
+pub struct ResolvedContainer {
+    /// The container's name in the pod.
+    pub name: String,
+    /// The image, such as `registry.k8s.io/etcd:3.6.5-0`.
     pub image: Option<String>,
     /// The expanded command line.
     pub argv: Vec<String>,
@@ -85,7 +119,7 @@ pub(crate) struct EtcdContainer {
     pub variables: BTreeMap<String, String>,
     /// etcd's `--config-file`, as a path in the container.
     pub config_file: Option<String>,
-    /// Flags of the command line and of the environment. A value that only the running pod knows remains as `$(NAME)`.
+    /// etcd's flags, from the command line and the environment. A value that only the running pod knows remains as `$(NAME)`.
     pub flags: Flags,
     /// The flags that the environment sets.
     pub from_env: Flags,
@@ -95,27 +129,39 @@ pub(crate) struct EtcdContainer {
     pub incomplete_reason: Option<&'static str>,
     /// Whether other containers of the pod run before this one.
     pub has_init_containers: bool,
+    /// The readiness probe, if it uses HTTP.
+    pub readiness_probe: Option<HttpGet>,
     working_dir: Option<PathBuf>,
     /// Volume mounts as (container path, host path if known), deepest container path first.
-    mounts: Vec<(PathBuf, Option<PathBuf>)>,
+    pub mounts: Vec<(PathBuf, Option<PathBuf>)>,
 }
 
 impl Pod {
+    /// Parses a manifest. `None` if it is not that of a pod.
+    pub fn parse(yaml: &str) -> Option<Self> {
+        serde_saphyr::from_str(yaml).ok()
+    }
+
     /// Resolves the etcd container. The error explains why the pod has no single etcd container.
-    pub(super) fn resolve_etcd(&self) -> Result<EtcdContainer, &'static str> {
+    pub(super) fn resolve_etcd(&self) -> Result<ResolvedContainer, &'static str> {
         self.resolve(self.etcd_container()?)
     }
 
-    /// Resolves the container with this name.
-    pub(in crate::local_etcd) fn resolve_named(&self, name: &str) -> Option<EtcdContainer> {
-        let container = self.spec.containers.iter().find(|container| container.name == name)?;
-        self.resolve(container).ok()
+    /// Resolves the container of a component such as `kube-apiserver`: the one with that name, else
+    /// the one that runs that program, else the only one.
+    pub fn resolve_component(&self, name: &str) -> Option<ResolvedContainer> {
+        let all = &self.spec.containers;
+        let runs_it = |container: &&Container| {
+            container.argv().next().is_some_and(|program| Path::new(program).ends_with(name))
+        };
+        let named = all.iter().find(|container| container.name == name);
+        let only = all.first().filter(|_| all.len() == 1);
+        self.resolve(named.or_else(|| all.iter().find(runs_it)).or(only)?).ok()
     }
 
-    /// Resolves every container, whatever it runs. Returns each with its name.
-    pub(crate) fn resolve_all(&self) -> impl Iterator<Item = (&str, EtcdContainer)> {
-        let containers = self.spec.containers.iter();
-        containers.filter_map(|container| Some((&*container.name, self.resolve(container).ok()?)))
+    /// Resolves every container, whatever it runs. Init containers are left out.
+    pub fn resolve_all(&self) -> impl Iterator<Item = ResolvedContainer> {
+        self.spec.containers.iter().filter_map(|container| self.resolve(container).ok())
     }
 
     /// The pod's `hostPath` volumes.
@@ -123,7 +169,7 @@ impl Pod {
         self.spec.volumes.iter().filter_map(|volume| volume.host_path.as_ref())
     }
 
-    fn resolve(&self, container: &Container) -> Result<EtcdContainer, &'static str> {
+    fn resolve(&self, container: &Container) -> Result<ResolvedContainer, &'static str> {
         let expanded = rekindle_launch::Container::new(container.variables(), container.argv())
             .map_err(|_| "the container's variables and arguments are too large")?;
         let argv: Vec<_> = expanded.argv.iter().map(Word::text_with_references).collect();
@@ -153,9 +199,11 @@ impl Pod {
             |mount: &VolumeMount| (mount.mount_path.clone(), self.mount_source(mount, &expanded));
         let mut mounts: Vec<_> = container.volume_mounts.iter().map(mount).collect();
         mounts.sort_by_key(|(inside, _)| std::cmp::Reverse(inside.components().count()));
-        Ok(EtcdContainer {
+        Ok(ResolvedContainer {
             has_init_containers: self.spec.init_containers.iter().flatten().next().is_some(),
+            name: container.name.clone(),
             image: container.image.clone(),
+            readiness_probe: container.readiness_probe.as_ref().and_then(|it| it.http_get.clone()),
             argv,
             variables,
             config_file,
@@ -244,7 +292,16 @@ impl Container {
     }
 }
 
-impl EtcdContainer {
+impl ResolvedContainer {
+    /// The flags on the command line of any program, including those in a script for `sh -c`.
+    pub fn command_flags(&self) -> Flags {
+        let words = self.argv.iter().flat_map(|word| {
+            let is_script = !word.starts_with('-');
+            word.split(move |letter: char| is_script && letter.is_whitespace())
+        });
+        flags_from_args(words.filter(|word| !word.is_empty()))
+    }
+
     pub(super) fn mounts_wal(&self) -> bool {
         self.mounts.iter().any(|(mount, _)| mount.ends_with("member/wal"))
     }

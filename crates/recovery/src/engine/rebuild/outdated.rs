@@ -8,13 +8,17 @@ use super::kubeadm::{API_SERVER, node_addresses, value_after};
 use super::old_site::{Fault, addresses, key_path};
 use crate::member::rebuild::{CONTROLLERS, manifest_path};
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
+use rekindle_config::etcd_flags::Flags;
 use rekindle_ops::backup::host_files::{CertificateFile, KUBELET_CONFIG, Kubeadm, OldHost};
 use rekindle_ops::backup::init::DEFAULT_CONFIG_PATH;
+use rekindle_ops::local_etcd::manifest::pod::{Pod, ResolvedContainer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 const CONTROL_PLANE: [&str; 3] = [API_SERVER, CONTROLLERS[0], CONTROLLERS[1]];
-const ENCRYPTION_FLAG: &str = "--encryption-provider-config=";
+const ENCRYPTION_FLAG: &str = "encryption-provider-config";
+/// The API server's flags whose values belong to one host.
+const HOST_FLAGS: [&str; 2] = ["advertise-address", "bind-address"];
 
 /// What has changed since a host's files were saved.
 #[derive(Default)]
@@ -132,6 +136,41 @@ impl Updater<'_> {
         }
     }
 
+    /// The component's container in the saved manifest and in the present one. Warns if one cannot be read.
+    fn containers(&mut self, name: &str, manifests: [&str; 2]) -> Option<[ResolvedContainer; 2]> {
+        let [Some(saved), Some(present)] = manifests.map(|text| container(text, name)) else {
+            self.update.warnings.push(format!(
+                "cannot compare the saved manifest of {name} with this host's: one of them is not a valid pod \
+                 with a container for {name}"
+            ));
+            return None;
+        };
+        Some([saved, present])
+    }
+
+    /// Warns of the API server's flags that differ in more than the host's address. A value may be a secret, so
+    /// only names are shown.
+    fn compare_flags(&mut self, saved: &Flags, present: &Flags) {
+        let (mut missing, mut changed) = (Vec::new(), Vec::new());
+        for name in BTreeSet::from_iter(saved.keys().chain(present.keys())) {
+            let Some((old, new)) = saved.get(name).zip(present.get(name)) else {
+                missing.push(format!("--{name}"));
+                continue;
+            };
+            if old != new && *old != self.moves.apply(new) && !HOST_FLAGS.contains(&name.as_str()) {
+                changed.push(format!("--{name}"));
+            }
+        }
+        for (difference, flags) in [
+            ("only one of the saved API server and this host's has", missing),
+            ("the saved API server and this host's have different values for", changed),
+        ] {
+            if !flags.is_empty() {
+                self.update.warnings.push(format!("{difference} {}", flags.join(", ")));
+            }
+        }
+    }
+
     /// A manifest's flags and volumes belong to its version, so the manifests are taken whole.
     fn update_control_plane(&mut self) {
         let Self { old, here, .. } = *self;
@@ -141,7 +180,7 @@ impl Updater<'_> {
                 self.update.faults.extend(old.named().filter(|it| names_api_server(old, it)).map(
                     |path| Fault {
                         why: format!(
-                            "{} must have {ENCRYPTION_FLAG}, as on this host",
+                            "{} must have --{ENCRYPTION_FLAG}=, as on this host",
                             path.display()
                         ),
                         path: path.clone(),
@@ -150,20 +189,16 @@ impl Updater<'_> {
             }
             return;
         };
+        let Some([saved, present]) = self.containers(API_SERVER, [&saved, &present]) else {
+            return;
+        };
+        let (saved_flags, present_flags) = (saved.command_flags(), present.command_flags());
         let why = if let Some(image) = newer_image(&saved, &present) {
             format!("this host runs {image}")
-        } else if value_after(&saved, ENCRYPTION_FLAG) != value_after(&present, ENCRYPTION_FLAG) {
+        } else if saved_flags.get(ENCRYPTION_FLAG) != present_flags.get(ENCRYPTION_FLAG) {
             "encryption at rest has changed".to_owned()
         } else {
-            let differing =
-                Vec::from_iter(flags(&saved).symmetric_difference(&flags(&present)).copied());
-            self.update.warnings.extend((!differing.is_empty()).then(|| {
-                format!(
-                    "only one of the saved API server and this host's has {}",
-                    differing.join(", ")
-                )
-            }));
-            return;
+            return self.compare_flags(&saved_flags, &present_flags);
         };
         let mut manifests = String::new();
         for path in CONTROL_PLANE.map(manifest_path) {
@@ -190,16 +225,23 @@ impl Updater<'_> {
     /// An etcd of an older minor version cannot join, and a newer one rejects the experimental flags of the past.
     fn update_etcd_image(&mut self) {
         let path = manifest_path("etcd");
-        let Some((saved, present)) = self.old.manifest(&path).zip(self.here.manifest(&path)) else {
+        let Some((text, other)) = self.old.manifest(&path).zip(self.here.manifest(&path)) else {
             return;
         };
-        let Some((new, old)) = newer_image(&saved, &present).zip(image(&saved)) else { return };
-        let known = flags(&present);
-        let is_kept = |line: &&str| {
-            flags(line).iter().all(|it| !it.starts_with("--experimental-") || known.contains(it))
+        let Some([saved, present]) = self.containers("etcd", [&text, &other]) else { return };
+        let Some((new, old)) = newer_image(&saved, &present).zip(saved.image.as_deref()) else {
+            return;
         };
-        let text: String = saved.split_inclusive('\n').filter(is_kept).collect();
-        self.put(&path, text.replace(&old, &new));
+        let (mut obsolete, known) = (saved.command_flags(), present.command_flags());
+        obsolete.retain(|name, _| name.starts_with("experimental-") && !known.contains_key(name));
+        let text = replace_image(&remove_flags(&text, &obsolete), old, new);
+        let kept = container(&text, "etcd").unwrap_or_default().command_flags();
+        for name in kept.keys().filter(|name| obsolete.contains_key(*name)) {
+            self.update.warnings.push(format!(
+                "{new} may reject --{name}, which stays because it is not on its own line"
+            ));
+        }
+        self.put(&path, text);
         self.update.notes.push(format!("etcd will run {new}, as on this host, instead of {old}"));
     }
 
@@ -239,24 +281,46 @@ fn names_api_server(host: &OldHost, path: &Path) -> bool {
     host.read(path).is_some_and(|text| text.contains("--etcd-servers"))
 }
 
-fn image(manifest: &str) -> Option<String> {
-    value_after(manifest, "image:")
+fn container(manifest: &str, component: &str) -> Option<ResolvedContainer> {
+    Pod::parse(manifest)?.resolve_component(component)
 }
 
 /// The image of `present`, unless the saved one is the same or newer, as in the middle of an upgrade.
-fn newer_image(saved: &str, present: &str) -> Option<String> {
+fn newer_image<'a>(saved: &ResolvedContainer, present: &'a ResolvedContainer) -> Option<&'a str> {
     let version = |image: &str| -> Vec<u32> {
         let tag = image.split('@').next().and_then(|name| name.rsplit_once(':'));
         let numbers = tag.unwrap_or_default().1.trim_start_matches('v').split(['.', '-']);
         numbers.map_while(|number| number.parse().ok()).collect()
     };
-    let saved = image(saved)?;
-    image(present).filter(|present| *present != saved && version(present) >= version(&saved))
+    let (saved, present) = saved.image.as_deref().zip(present.image.as_deref())?;
+    (present != saved && version(present) >= version(saved)).then_some(present)
 }
 
-/// The names of the flags in a manifest.
-fn flags(manifest: &str) -> BTreeSet<&str> {
-    let items = manifest.lines().filter_map(|line| line.trim().strip_prefix("- "));
-    let flags = items.map(|item| item.trim_matches(['"', '\''])).filter(|it| it.starts_with("--"));
-    flags.filter_map(|flag| flag.split('=').next()).collect()
+/// Replaces an image, but not a longer one that contains it. Comments and layout stay.
+fn replace_image(manifest: &str, old: &str, new: &str) -> String {
+    let is_separator = |letter: char| letter.is_whitespace() || "\"',}".contains(letter);
+    let replace = |word: &str| match word.strip_prefix(old) {
+        Some(rest) if rest.chars().all(is_separator) => format!("{new}{rest}"),
+        _ => word.to_owned(),
+    };
+    manifest.split_inclusive(is_separator).map(replace).collect()
+}
+
+/// Removes the list items that hold `flags`, as `--name=value` or as `--name` and then `value`.
+fn remove_flags(manifest: &str, flags: &Flags) -> String {
+    let mut kept = String::new();
+    let mut expected_value = None;
+    for line in manifest.split_inclusive('\n') {
+        let content = line.split(" #").next().unwrap_or_default().trim();
+        let item = content.strip_prefix("- ").unwrap_or_default().trim().trim_matches(['"', '\'']);
+        if expected_value.take() == Some(item) {
+            continue;
+        }
+        let name = item.strip_prefix("--").and_then(|flag| flag.split('=').next());
+        match name.and_then(|name| flags.get(name)) {
+            Some(value) => expected_value = (!item.contains('=')).then_some(value.as_str()),
+            None => kept += line,
+        }
+    }
+    kept
 }

@@ -3,6 +3,7 @@
 use crate::host::command;
 use crate::host::unit::words;
 use crate::host::{ServiceManager, StartCommand, current_manifest_path, systemd};
+use rekindle_ops::local_etcd::manifest::pod::{Metadata, Pod};
 use rekindle_ops::local_etcd::programs::file_name;
 use rustix::fs::OFlags;
 use serde_json::Value;
@@ -136,14 +137,14 @@ fn log_of_command(words: &[&str]) -> Option<Log> {
 /// The newest log of the static pod. The kubelet writes it to `NAMESPACE_POD-NODE_UID/CONTAINER/RESTARTS.log`.
 fn pod_log(manifest: &Path) -> Option<PathBuf> {
     let text = std::fs::read_to_string(current_manifest_path(manifest)).ok()?;
-    let pod: Value = serde_saphyr::from_str(&text).ok()?;
-    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or("default");
-    let prefix = format!("{namespace}_{}-", pod["metadata"]["name"].as_str()?);
-    let container = pod["spec"]["containers"][0]["name"].as_str()?;
+    let pod = Pod::parse(&text)?;
+    let container = pod.resolve_component("etcd")?.name;
+    let Metadata { name, namespace } = pod.metadata?;
+    let prefix = format!("{}_{}-", namespace.as_deref().unwrap_or("default"), name?);
     let list = |path: &Path| path.read_dir().into_iter().flatten().flatten();
     let pods = list(Path::new(POD_LOGS))
         .filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
-    let files = pods.flat_map(|pod| list(&pod.path().join(container))).map(|file| file.path());
+    let files = pods.flat_map(|pod| list(&pod.path().join(&container))).map(|file| file.path());
     let files = files.filter(|path| path.extension().is_some_and(|it| it == "log"));
     files.max_by_key(|path| path.metadata().and_then(|file| file.modified()).ok())
 }

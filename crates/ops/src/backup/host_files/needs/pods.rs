@@ -3,7 +3,7 @@
 use super::paths::is_system;
 use super::{Importance, Origin, Scan, flags_of};
 use crate::backup::host_files::tree::file_name;
-use crate::local_etcd::manifest::pod::{EtcdContainer, Pod};
+use crate::local_etcd::manifest::pod::{Pod, ResolvedContainer};
 use rekindle_config::etcd_flags::is_etcd;
 use rekindle_config::static_pod::held_path;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ impl Scan<'_> {
             let is_manifest =
                 [".yaml", ".yml", ".json", ".manifest"].iter().any(|end| name.ends_with(end));
             let text = self.tree.read_text(&path).filter(|_| is_manifest && !name.starts_with('.'));
-            if let Some(pod) = text.and_then(|text| serde_saphyr::from_str::<Pod>(&text).ok()) {
+            if let Some(pod) = text.and_then(|text| Pod::parse(&text)) {
                 self.add_pod(&path, &pod);
                 has_pods = true;
             }
@@ -41,8 +41,8 @@ impl Scan<'_> {
 
     fn add_pod(&mut self, manifest: &Path, pod: &Pod) {
         self.add_file(manifest, Importance::Required, None);
-        for (name, container) in pod.resolve_all() {
-            self.add_container(manifest, name, &container);
+        for container in pod.resolve_all() {
+            self.add_container(manifest, &container);
         }
         for volume in pod.host_paths().filter(|volume| volume.path.is_absolute()) {
             let path: PathBuf = volume.path.components().collect();
@@ -65,9 +65,9 @@ impl Scan<'_> {
         }
     }
 
-    fn add_container(&mut self, manifest: &Path, name: &str, container: &EtcdContainer) {
+    fn add_container(&mut self, manifest: &Path, container: &ResolvedContainer) {
         let first = container.argv.first().filter(|word| !word.starts_with('-'));
-        let program = first.map_or(name, |word| file_name(Path::new(word)));
+        let program = first.map_or(container.name.as_str(), |word| file_name(Path::new(word)));
         if program == "rekindle" {
             return;
         }

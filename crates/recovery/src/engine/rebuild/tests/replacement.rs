@@ -194,6 +194,59 @@ fn the_new_host_gets_the_newer_images_but_no_member_settings_of_this_host() {
     }
 }
 
+fn edit(files: &mut Files, path: &str, from: &str, to: &str) {
+    assert!(files[path].contains(from), "{from}");
+    files.insert(path.into(), files[path].replace(from, to));
+}
+
+#[test]
+fn only_the_components_own_container_has_its_image() {
+    const OTHER: &str = "example.test/image:v1.33.0-tools";
+    for start in [
+        format!("spec:\n  containers:\n  - name: sidecar\n    image: {OTHER}\n"),
+        format!("spec:\n  initContainers:\n  - name: init\n    image: {OTHER}\n  containers:\n"),
+        format!("spec: # image: {OTHER}\n  containers:\n"),
+    ] {
+        let mut site = Site::kubeadm();
+        site.upgrade("v1.34.1");
+        for path in [API_SERVER, ETCD] {
+            edit(&mut site.lost, path, "spec:\n  containers:\n", &start);
+            edit(&mut site.here, path, "spec:\n  containers:\n", &start);
+        }
+        let files = files(&site.survey());
+        for manifest in [API_SERVER, ETCD].map(|path| held(&files, path)) {
+            assert!(manifest.contains(&start) && manifest.ends_with(":v1.34.1\n"), "{manifest}");
+        }
+    }
+}
+
+#[test]
+fn an_obsolete_flag_of_etcd_is_removed_with_its_value() {
+    let mut site = Site::kubeadm();
+    site.upgrade("v1.34.1");
+    edit(&mut site.lost, ETCD, "--force-new-cluster", "--experimental-gone\n    - 5s");
+    let files = files(&site.survey());
+    assert!(held(&files, ETCD).contains(":2380\n    name: etcd\n"), "{}", held(&files, ETCD));
+}
+
+#[test]
+fn a_changed_value_of_a_flag_causes_a_warning_unless_it_is_the_hosts_address() {
+    for (saved, present, is_changed) in [
+        ("--by-hand=a", "--by-hand=b", true),
+        ("--by-hand=a b", "--by-hand=a c", true),
+        ("--by-hand\n    - a", "--by-hand=a", false),
+        ("--by-hand=https://10.0.0.2:2379", "--by-hand=https://10.0.0.1:2379", false),
+        ("--by-hand=10.0.0.1,10.0.0.2", "--by-hand=10.0.0.1,10.0.0.2", false),
+    ] {
+        let mut site = Site::kubeadm();
+        edit(&mut site.lost, API_SERVER, "--by-hand=10.0.0.100", saved);
+        edit(&mut site.here, API_SERVER, "--by-hand=10.0.0.100", present);
+        let warnings = site.survey().survivors.unwrap().update.warnings;
+        assert_eq!(warnings.len(), usize::from(is_changed), "{saved}: {warnings:?}");
+        assert!(warnings.iter().all(|warning| warning.ends_with(" --by-hand")), "{warnings:?}");
+    }
+}
+
 #[test]
 fn kubeadm_issues_the_certificates_from_the_present_ca() {
     let site = Site { here: kubeadm_files(&Ca::new("kubernetes"), 1), ..Site::kubeadm() };
