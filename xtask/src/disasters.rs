@@ -1,5 +1,10 @@
 //! Builds and runs the disaster test.
 
+// The programs are built without their tests, so the tests of this module run here.
+#[cfg(test)]
+#[path = "../programs/src/bin/disasters/known_failures.rs"]
+mod known_failures;
+
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::{Command as Process, ExitCode};
@@ -20,7 +25,7 @@ Usage: cargo xtask disasters [--first-seed N] [--seeds N] [--with TEXT]... [--wi
 Requires root. Each seed chooses a deployment, its earlier life and one or two disasters. The hosts
 are namespaces with real etcd and sshd. A program may run a wrong command, and then does what
 `rekindle doctor` suggests. The result must be one cluster with the newest data that survived.
-See docs/internals/disaster-test.md.
+A seed in known_failures.txt does not fail the run. See docs/internals/disaster-test.md.
 
   --first-seed N  The first seed (default 1)
   --seeds N       Number of seeds (default 10)
@@ -29,7 +34,7 @@ See docs/internals/disaster-test.md.
   --without TEXT  Skip the seeds whose choices have this text
   --list          Print the choices of the seeds, and run nothing
   --at-once N     Number of seeds that run at the same time (default 5)
-  --fail-fast     Start no more seeds after a failure
+  --fail-fast     Start no more seeds after a new failure
   --logs DIR      Directory for the log of each seed (default target/disasters)
 
 --gigabyte measures two things with the default settings: the object storage requests of idle
@@ -56,7 +61,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     Ok(if pass(&rekindle, &args)? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Returns whether the binary `rekindle` passes the seeds that `args` select.
+/// Returns whether the binary `rekindle` passes the selected seeds, apart from known failures.
 pub fn pass(rekindle: &Path, args: &[impl AsRef<OsStr>]) -> Result<bool> {
     let mut test = command(rekindle)?;
     test.args(args);

@@ -27,7 +27,7 @@ machine can restore, and must be green again after the repair. See docs/internal
   --without TEXT   Skip the seeds whose choices have this text
   --list           Print the choices of the seeds, and run nothing
   --at-once N      Number of seeds that run at the same time (default 5)
-  --fail-fast      Start no more seeds after a failure
+  --fail-fast      Start no more seeds after a new failure
   --logs DIR       Directory for the log of each seed (default target/protection)",
     run,
 };

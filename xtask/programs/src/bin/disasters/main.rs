@@ -11,6 +11,7 @@ mod disaster;
 mod gigabyte;
 mod history;
 mod invariants;
+mod known_failures;
 mod life;
 mod mistake;
 mod network;

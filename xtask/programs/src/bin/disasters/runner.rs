@@ -1,12 +1,12 @@
 //! Runs many seeds at once, each as a process in namespaces of its own.
 
+use crate::known_failures::{self, KnownFailures, Verdict};
 use crate::{choices, protection};
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 /// The start of the line with which a seed reports its failure.
@@ -34,6 +34,13 @@ impl Test {
         match self {
             Self::Disasters => choices::Choices::of(seed).to_string(),
             Self::Protection => protection::Choices::of(seed).to_string(),
+        }
+    }
+
+    fn known_failures(self) -> &'static str {
+        match self {
+            Self::Disasters => known_failures::DISASTERS,
+            Self::Protection => known_failures::PROTECTION,
         }
     }
 
@@ -84,7 +91,7 @@ pub struct Series {
 }
 
 impl Series {
-    /// Returns whether every seed has passed.
+    /// Returns whether every seed has passed, apart from those that are known to fail.
     pub fn run(&self, rekindle: &std::path::Path) -> bool {
         let seeds = self.selected();
         if self.list {
@@ -92,20 +99,20 @@ impl Series {
             return true;
         }
         fs::create_dir_all(self.logs()).unwrap();
+        // The control decides whether a planted fault is the cause, also for a listed seed.
+        let list = if self.control.is_some() { "" } else { self.test.known_failures() };
+        let known = KnownFailures::parse(list).unwrap();
         let (began, queue) = (Instant::now(), Mutex::new(seeds.into_iter()));
-        let (passed, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let next = || {
-            let may_continue = !self.fail_fast || failed.load(Ordering::SeqCst) == 0;
-            queue.lock().unwrap().next().filter(|_| may_continue)
-        };
+        let verdicts = Mutex::new(Vec::<(u64, Verdict<'_>)>::new());
+        let has_failed = || verdicts.lock().unwrap().iter().any(|(_, verdict)| verdict.fails_run());
+        let next = || queue.lock().unwrap().next().filter(|_| !self.fail_fast || !has_failed());
         std::thread::scope(|threads| {
             for _ in 0..self.at_once {
                 threads.spawn(|| {
                     for seed in std::iter::from_fn(&next) {
-                        if self.run_seed(rekindle, seed) {
-                            passed.fetch_add(1, Ordering::SeqCst);
-                        } else if self.control.iter().all(|control| self.run_seed(control, seed)) {
-                            failed.fetch_add(1, Ordering::SeqCst);
+                        let has_passed = self.run_seed(rekindle, seed);
+                        if has_passed || self.control.iter().all(|path| self.run_seed(path, seed)) {
+                            verdicts.lock().unwrap().push((seed, known.verdict(seed, has_passed)));
                         } else {
                             println!(
                                 "seed {seed}: not counted, because it also FAILS with the control"
@@ -115,10 +122,8 @@ impl Series {
                 });
             }
         });
-        let (passed, failed) = (passed.into_inner(), failed.into_inner());
-        let per_hour = (passed + failed) as f64 * 3600.0 / began.elapsed().as_secs_f64();
-        println!("{passed} seeds passed, {failed} failed; {per_hour:.0} seeds an hour");
-        failed == 0
+        print_summary(&verdicts.lock().unwrap(), began);
+        !has_failed()
     }
 
     fn logs(&self) -> PathBuf {
@@ -167,6 +172,33 @@ impl Series {
         );
         false
     }
+}
+
+/// Prints each seed that has failed or is listed as a known failure, and then the totals.
+fn print_summary(verdicts: &[(u64, Verdict<'_>)], began: Instant) {
+    let (mut passed, mut known, mut new) = (0, 0, 0);
+    for (seed, verdict) in verdicts {
+        match verdict {
+            Verdict::Pass => passed += 1,
+            Verdict::NewFailure => {
+                new += 1;
+                println!("seed {seed}: NEW FAILURE, which is not in known_failures.txt");
+            }
+            Verdict::KnownFailure(reason) => {
+                known += 1;
+                println!("seed {seed}: known failure: {reason}");
+            }
+            Verdict::UnexpectedPass(reason) => {
+                passed += 1;
+                println!("seed {seed}: UNEXPECTED PASS of a known failure: {reason}");
+                println!("  Remove it from known_failures.txt if it passes in repeated runs.");
+            }
+        }
+    }
+    let per_hour = verdicts.len() as f64 * 3600.0 / began.elapsed().as_secs_f64();
+    println!(
+        "{passed} seeds passed, {new} failed, {known} failed as known; {per_hour:.0} seeds an hour"
+    );
 }
 
 /// Makes a panic in any thread of a seed the reason of its failure.
