@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn accepted_flags_are_repeated_without_secrets() {
-        let given = "put-back a k --identity /k --store-ca /ca --yes --endpoints e:1 \
+        let given = "put-back a k --identity /k --store-cacert /ca --yes --endpoints e:1 \
                      --user root:secret --password secret";
         assert_eq!(inherited(given, "archive verify a"), "--store-cacert=/ca --identity=/k");
         assert_eq!(inherited(given, "save a"), "--store-cacert=/ca --endpoints=e:1 --user=root");

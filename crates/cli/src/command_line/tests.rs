@@ -90,7 +90,7 @@ fn an_error_names_the_mistake_and_not_a_leading_flag() {
 #[test]
 fn switches_take_true_and_false() {
     check_same("restore f --skip-hash-check=true --yes=false", "restore f --skip-hash-check");
-    check_same("restore f --yes --yes=0 --allow-little-space=T", "restore f --skip-space-check");
+    check_same("restore f --yes --yes=0 --skip-space-check=T", "restore f --skip-space-check");
     check_same("restore --insecure-transport=false f", "restore f");
     assert!(check_syntax("rekindle restore f --yes=maybe").is_err());
     let parsed = check_syntax("rekindle save f --insecure-skip-tls-verify=false").unwrap();

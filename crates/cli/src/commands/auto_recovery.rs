@@ -19,12 +19,7 @@ use std::path::PathBuf;
 pub(crate) struct AutoRecoveryArgs {
     /// Create this host's signing key in FILE, and print the public key for the configuration of
     /// all hosts
-    #[arg(
-        long = "generate-key",
-        alias = "make-key",
-        value_name = "FILE",
-        conflicts_with = "adopt"
-    )]
+    #[arg(long = "generate-key", value_name = "FILE", conflicts_with = "adopt")]
     pub make_key: Option<PathBuf>,
     /// Register the running cluster as the current cluster, after a manual recovery
     #[arg(long)]

@@ -16,6 +16,8 @@ use rekindle_recovery::reconfigure::{ReconfigureOptions, reconfigure};
 /// With --env-file, ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE are written to a file for
 /// the unit's EnvironmentFile=.
 #[derive(Debug, ClapArgs)]
+// `rebuild` restores etcd's unit as it was saved, so this command keeps the earlier names of its flags.
+#[command(mut_arg("store_ca", |arg| arg.alias("store-ca")))]
 pub(crate) struct ReconfigureArgs {
     #[command(flatten)]
     pub options: ReconfigureOptions,

@@ -42,7 +42,7 @@ pub struct RepairOptions {
     pub level: VerifyLevel,
     /// Confirm that all keys erased from this archive (rekindle archive forget) were also erased
     /// from the copy. Missing parts of the change log can then be taken from the copy.
-    #[arg(long = "copy-already-erased", alias = "erased-there")]
+    #[arg(long = "copy-already-erased")]
     pub erased_there: bool,
     /// Print the plan and change nothing.
     #[arg(long)]

@@ -34,7 +34,7 @@ pub struct StorageOptions {
     pub virtual_host_style: bool,
     /// Additional CA bundle for verifying the storage service's certificate [default:
     /// AWS_CA_BUNDLE]
-    #[arg(long = "store-cacert", alias = "store-ca", value_name = "FILE", help_heading = STORAGE_HEADING)]
+    #[arg(long = "store-cacert", value_name = "FILE", help_heading = STORAGE_HEADING)]
     pub store_ca: Option<PathBuf>,
     /// Limit transfers to and from object storage to this many bytes per second, such as 50MiB.
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes,
@@ -129,7 +129,7 @@ pub struct OtherStorageOptions {
     #[arg(long, value_name = "REGION")]
     pub other_region: Option<String>,
     /// Additional CA bundle for verifying the second location's certificate.
-    #[arg(long = "other-store-cacert", alias = "other-store-ca", value_name = "FILE")]
+    #[arg(long = "other-store-cacert", value_name = "FILE")]
     pub other_store_ca: Option<PathBuf>,
 }
 
@@ -353,7 +353,7 @@ fn parse_fingerprint(text: &str) -> Result<Fingerprint, String> {
 pub struct RetentionOptions {
     /// Keep an archive's change log for this duration, with the base backup that it needs; 0 keeps
     /// none [default: 7d, if there is another rule]
-    #[arg(long = "pitr-window", alias = "keep-log", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long = "pitr-window", value_name = "DURATION", value_parser = parse_duration)]
     pub keep_log: Option<Duration>,
     /// Keep all backups newer than this duration (for example, 36h)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

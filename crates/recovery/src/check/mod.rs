@@ -50,7 +50,7 @@ pub struct CheckOptions {
     pub watch: Option<Duration>,
     /// Also show each member's latest HashKV as recorded in the first archive of --config, without
     /// computing new hashes
-    #[arg(long = "show-recorded-hashes", alias = "witnesses")]
+    #[arg(long = "show-recorded-hashes")]
     pub witnesses: bool,
     /// Timeout for the responses of all members
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
@@ -61,10 +61,10 @@ pub struct CheckOptions {
     pub state: Option<PathBuf>,
     /// Number of consecutive failed checks before a member counts as failed (with --state or
     /// --watch)
-    #[arg(long, alias = "fails-after", value_name = "N", default_value_t = Thresholds::default().failures)]
+    #[arg(long, value_name = "N", default_value_t = Thresholds::default().failures)]
     pub failure_threshold: u32,
     /// Number of consecutive successful checks before a failed member counts as healthy again
-    #[arg(long, alias = "well-after", value_name = "N", default_value_t = Thresholds::default().successes)]
+    #[arg(long, value_name = "N", default_value_t = Thresholds::default().successes)]
     pub success_threshold: u32,
     /// Do not use the comparison with the archives that --state has kept. For the agent
     #[arg(long, hide = true)]

@@ -67,7 +67,7 @@ pub(crate) struct CaptureArgs {
     base_interval: Option<BaseInterval>,
     /// How often to record each member's HashKV for later verification of the archive; 0 disables
     /// it [default: 1h]
-    #[arg(long = "hash-check-interval", alias = "witness-interval")]
+    #[arg(long = "hash-check-interval")]
     #[arg(value_name = "DURATION", value_parser = parse_duration)]
     witness_interval: Option<Duration>,
     /// Make each member scan its database for every HashKV, which blocks its writes meanwhile

@@ -65,7 +65,7 @@ fn wrong_settings_fail_only_the_strict_check() {
         assert_eq!(strict.status.code(), Some(1), "{report}");
         assert!(report.contains(&format!("FAILED  {subject}")), "{from}: {report}");
         assert!(!report.contains("canary") && !report.contains("timed out"), "{report}");
-        for flag in ["--endpoint", "--cacert", "--store-ca", "--user", "--identity"] {
+        for flag in ["--endpoint", "--cacert", "--store-cacert", "--user", "--identity"] {
             assert!(!report.contains(flag), "{report}");
         }
         if to == closed {

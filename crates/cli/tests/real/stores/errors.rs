@@ -53,9 +53,9 @@ fn reports_tls_errors() {
     let minio = Minio::start_tls(&ca.issue("minio", &Leaf::server()));
     let bucket = minio.bucket("bucket");
     check(1, &mut list(&bucket), &["unknown authority", "--store-cacert"]);
-    let file = format!("--store-ca={}", ca.path().display());
+    let file = format!("--store-cacert={}", ca.path().display());
     check(6, list(&bucket).arg(&file), &["no archive found"]);
-    check(6, list(&bucket).arg("--store-ca=/nonexistent/ca"), &["/nonexistent/ca"]);
+    check(6, list(&bucket).arg("--store-cacert=/nonexistent/ca"), &["/nonexistent/ca"]);
     let mut plain = bucket.clone();
     plain.endpoint_url = plain.endpoint_url.replace("https:", "http:");
     check(1, list(&plain).arg(&file), &["HTTPS", "scheme of --endpoint-url"]);

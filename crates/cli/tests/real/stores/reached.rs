@@ -106,7 +106,7 @@ fn connects_through_proxy() {
     let archive = |words: &[&str]| {
         let mut command = with_bucket(&bucket);
         command.arg("archive").args(words).args([&bucket.url("x"), &endpoint(&bucket)]);
-        command.arg(format!("--store-ca={}", ca.path().display()));
+        command.arg(format!("--store-cacert={}", ca.path().display()));
         command.env_remove("NO_PROXY").env("HTTPS_PROXY", &url);
         command
     };

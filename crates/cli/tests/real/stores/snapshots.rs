@@ -80,7 +80,7 @@ fn incomplete_upload_leaves_no_object() {
     for ending in [Ending::WrongDigest, Ending::EndAfter(1000), Ending::CutAfter(1000)] {
         let double = SnapshotDouble::start(script.clone().ending(ending));
         let mut save = save(&bucket, &url, scratch.path());
-        save.arg("--without-quorum").arg(format!("--endpoints={}", double.url()));
+        save.arg("--allow-no-quorum").arg(format!("--endpoints={}", double.url()));
         let output = save.output().unwrap();
         assert!(!output.status.success(), "{ending:?}");
         let told = failed(6, reading(&bucket, &["status", &url], scratch.path()));

@@ -38,7 +38,7 @@ pub struct RestoreFilesOptions {
     pub host: Option<String>,
     /// Use the files as saved at this time (2026-11-20T10:00:00Z) or this long ago (10m) [default:
     /// the newest]
-    #[arg(long = "to-time", alias = "at", value_name = "TIME")]
+    #[arg(long = "to-time", value_name = "TIME")]
     pub at: Option<String>,
     /// Write the files under this directory
     #[arg(long, value_name = "DIR", requires = "host")]

@@ -83,7 +83,7 @@ pub struct SaveOptions {
     #[command(flatten)]
     pub naming: crate::source::point_names::NameOptions,
     /// Save from a member even if the cluster has no quorum. The snapshot may be out of date.
-    #[arg(long = "allow-no-quorum", alias = "without-quorum")]
+    #[arg(long = "allow-no-quorum")]
     pub without_quorum: bool,
     /// Overwrite the existing snapshot even if it contains revisions that the cluster no longer
     /// has. By default, such a snapshot is kept as NAME.kept-TIME-rREVISION. In an archive, record

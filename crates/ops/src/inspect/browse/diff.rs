@@ -39,7 +39,7 @@ pub struct DiffOptions {
     #[arg(default_value = "")]
     pub prefix: OsString,
     /// Print only the summary, without the list of keys.
-    #[arg(long = "summary", alias = "sums")]
+    #[arg(long = "summary")]
     pub sums: bool,
     /// Also show the changes inside each value.
     #[arg(long, conflicts_with = "sums")]

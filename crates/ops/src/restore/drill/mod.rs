@@ -66,7 +66,7 @@ pub struct DrillOptions {
     #[arg(long = "probe", value_name = "PREFIX", value_parser = Probe::parse)]
     pub probes: Vec<Probe>,
     /// Fail if the drill takes longer than this duration [default: drill.maxDuration in --config]
-    #[arg(long = "max-duration", alias = "within", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long = "max-duration", value_name = "DURATION", value_parser = parse_duration)]
     pub within: Option<Duration>,
     /// Restore only the current version of each key, as restore --compact does.
     #[arg(long)]

@@ -151,7 +151,6 @@ impl PutBackOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum PutBackMethod {
     /// Write the objects through the Kubernetes API.
-    #[value(alias = "apply")]
     Api,
     /// Print the objects as manifests to standard output.
     Manifest,
