@@ -40,8 +40,6 @@ pub struct CurrentState {
     pub secrets: Secrets,
     /// Credentials for the agents' API.
     pub access: Access,
-    /// The result of [`keeps_etc`](crate::nodes::keeps_etc).
-    pub keeps_etc: bool,
 }
 
 /// The desired state of the namespace: the result of [`desired`].
@@ -121,7 +119,6 @@ pub fn desired(current: &CurrentState, settings: &Settings) -> DesiredState {
                 storages: host_volumes(orders),
                 settings: orders.iter().map(ClusterPlan::node_settings).collect(),
                 has_host_files: orders.iter().any(ClusterPlan::has_host_files),
-                keeps_etc: current.keeps_etc,
             };
             workloads::control_plane_daemon_set(settings, &node)
         } else {

@@ -1,31 +1,22 @@
 //! The nodes that run agents, and the directories in which their etcd is searched for.
 
-use crate::released_text::MountComparison;
-use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
 
 /// Directory of the discovery container below which the node's directories are mounted.
 pub const HOST_ROOT: &str = "/host";
-/// Directory below which the comparison has the mounts of an installation without all of `/etc`.
-pub const NARROW_ROOT: &str = "/narrow";
 /// Directory in which the discovery container passes etcd's settings to the agent.
 pub const EXPORT_DIR: &str = "/run/rekindle-etcd";
 /// The variable that gives [`EXPORT_DIR`] to the agent.
 pub const EXPORT_VAR: &str = "REKINDLE_ETCD_EXPORT";
-/// The field that every error of the discovery container names. Released operators recognize those
-/// errors by it.
+/// The field that every error of the discovery container names.
 pub const HOST_PATHS_FIELD: &str = "spec.hostPaths";
 /// The directory that is always searched.
 const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
 /// The directory that is searched for a configuration without `hostPaths`.
 const KUBEADM_CERTIFICATES_DIR: &str = "/etc/kubernetes/pki/etcd";
-/// Name prefix of the volumes of a DaemonSet that mounts `/etc` because an earlier release did.
-pub(crate) const WIDE_VOLUME_PREFIX: &str = "host-";
 const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// Directories that a host path must not contain or be inside of.
 const RESERVED_DIRS: [&str; 6] =
@@ -99,14 +90,11 @@ fn is_label(key: &str, value: &str) -> bool {
         && (value.is_empty() || is_word(value, 63, "-_."))
 }
 
-/// The node's directories to mount for all configurations, and also `more`. None is inside another.
-pub(crate) fn searched_dirs<'a>(
-    all: &'a [NodeSettings],
-    more: Option<&'a str>,
-) -> BTreeSet<&'a str> {
+/// The node's directories to mount for all configurations. None is inside another.
+pub(crate) fn searched_dirs(all: &[NodeSettings]) -> BTreeSet<&str> {
     let given = all.iter().flat_map(|it| &it.host_paths).map(|path| path.trim_end_matches('/'));
     let default = all.iter().any(|it| it.host_paths.is_empty()).then_some(KUBEADM_CERTIFICATES_DIR);
-    let dirs: BTreeSet<_> = given.chain([MANIFESTS_DIR]).chain(default).chain(more).collect();
+    let dirs: BTreeSet<_> = given.chain([MANIFESTS_DIR]).chain(default).collect();
     let is_inside = |dir: &str| dirs.iter().any(|it| *it != dir && Path::new(dir).starts_with(it));
     dirs.iter().copied().filter(|dir| !is_inside(dir)).collect()
 }
@@ -114,27 +102,6 @@ pub(crate) fn searched_dirs<'a>(
 /// Whether a directory is mounted by default. Its absence must not keep the agent from starting.
 pub(crate) fn is_default_dir(path: &str) -> bool {
     [MANIFESTS_DIR, KUBEADM_CERTIFICATES_DIR].contains(&path)
-}
-
-/// Whether the agents must keep the mount of `/etc` that an earlier release gave them. It stays
-/// until the pod of every node has found the same etcd without it.
-pub fn keeps_etc(agents: &DaemonSet, pods: &[Arc<Pod>]) -> bool {
-    let volumes = &json!(agents)["spec"]["template"]["spec"]["volumes"];
-    let is_wide = |volume: &Value| {
-        volume["name"].as_str().is_some_and(|it| it.starts_with(WIDE_VOLUME_PREFIX))
-    };
-    let suffices = |pod: &&Arc<Pod>| {
-        let mut comparisons =
-            pod.status.iter().flat_map(|it| it.init_container_statuses.iter().flatten());
-        let message =
-            comparisons.find_map(|it| it.state.as_ref()?.terminated.as_ref()?.message.as_deref());
-        pod.metadata.deletion_timestamp.is_none()
-            && MountComparison::from_termination_message(message) == MountComparison::NarrowSuffices
-    };
-    let nodes = agents.status.as_ref().map_or(0, |status| status.desired_number_scheduled);
-    let confirmed = pods.iter().filter(suffices).count();
-    volumes.as_array().is_some_and(|volumes| volumes.iter().any(is_wide))
-        && confirmed < usize::try_from(nodes).unwrap_or(0).max(1)
 }
 
 /// The terms of a node affinity that selects the nodes of all configurations.

@@ -4,7 +4,6 @@
 use crate::agent_config::{FieldError, join_errors};
 use crate::agent_status::{AgentStatus, AgentStatuses, ClusterReport, JobRecord};
 use crate::desired::Verdict;
-use crate::released_text::{ErrorIdentity, check_failure_of_older_release};
 use crate::resources::{
     Condition, ConfigurationStatus, EtcdBackupConfiguration, RestorePoints, Run,
 };
@@ -67,6 +66,27 @@ impl Problem {
     fn of_destination(node: &str, place: &str, kind: Option<FailureKind>, why: &str) -> Self {
         let error = ErrorIdentity::new(kind, why);
         Self::Destination { node: node.to_owned(), place: place.to_owned(), error }
+    }
+}
+
+/// What stays equal while one error repeats.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorIdentity {
+    Kind(FailureKind),
+    /// The words of an error without a specific kind, except for times and counts.
+    Words(String),
+}
+
+impl ErrorIdentity {
+    fn new(kind: Option<FailureKind>, message: &str) -> Self {
+        use FailureKind::{Failed, Transient, Unknown};
+        match kind {
+            None | Some(Unknown | Failed | Transient) => {
+                let is_number = |word: &str| word.starts_with(|c: char| c.is_ascii_digit());
+                Self::Words(message.split_whitespace().filter(|word| !is_number(word)).collect())
+            }
+            Some(kind) => Self::Kind(kind),
+        }
     }
 }
 
@@ -209,11 +229,7 @@ pub(crate) fn truncate_message(text: &str) -> String {
 
 /// Collapses `text` to one line and truncates it to `chars` characters.
 pub(crate) fn truncate_to(text: &str, chars: usize) -> String {
-    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    match text.char_indices().nth(chars) {
-        Some((at, _)) => format!("{}…", text.get(..at).unwrap_or_default()),
-        None => text,
-    }
+    rekindle_os::text::truncate(&text.split_whitespace().collect::<Vec<_>>().join(" "), chars)
 }
 
 /// Returns the job runs of all agents, newest first.
@@ -457,8 +473,7 @@ impl ConditionEvaluator<'_> {
         self.clusters.iter().find_map(|(node, cluster)| {
             let view = &cluster.view;
             let alarm = view.alarms.iter().find(|alarm| alarm.name == AlertName::NotChecked)?;
-            let kind = view.check_failure.unwrap_or_else(|| check_failure_of_older_release(alarm));
-            (kind == FailureKind::NotFound).then(|| {
+            (view.check_failure == Some(FailureKind::NotFound)).then(|| {
                 state("False", "EtcdNotFound", format!("{node}: {}.", alarm.summary))
                     .because(Problem::of_alert(node, alarm))
             })
@@ -689,12 +704,11 @@ mod tests {
     }
 
     #[test]
-    fn discovery_failure_is_read_from_its_summary_only_if_it_has_no_kind() {
+    fn discovery_failure_is_recognised_by_its_kind() {
         for (kind, summary, reason) in [
             (Some(FailureKind::NotFound), "reworded", "EtcdNotFound"),
             (Some(FailureKind::EtcdTls), "set spec.hostPaths", "Alarm"),
-            (None, "set spec.hostPaths", "EtcdNotFound"),
-            (None, "timed out", "Alarm"),
+            (None, "set spec.hostPaths", "Alarm"),
         ] {
             assert_eq!(unchecked(kind, summary).0[0].reason, reason, "{kind:?}: {summary}");
         }

@@ -1,9 +1,7 @@
 //! The agents' DaemonSet and Deployments, with their volumes and security settings.
 
 use crate::agent_config::{NODE_FILES_DIR, STATE_DIR};
-use crate::nodes::{
-    self, EXPORT_DIR, EXPORT_VAR, HOST_ROOT, NARROW_ROOT, NodeSettings, WIDE_VOLUME_PREFIX,
-};
+use crate::nodes::{self, EXPORT_DIR, EXPORT_VAR, HOST_ROOT, NodeSettings};
 use crate::settings::{AGENT, PORT, Settings, Volume};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -23,8 +21,6 @@ pub(crate) struct NodeMounts {
     /// The settings of each configuration.
     pub settings: Vec<NodeSettings>,
     pub has_host_files: bool,
-    /// The result of [`nodes::keeps_etc`].
-    pub keeps_etc: bool,
 }
 
 /// Builds the metadata of an object that the operator manages.
@@ -55,7 +51,7 @@ pub(crate) fn control_plane_daemon_set(settings: &Settings, node: &NodeMounts) -
         json!({"name": "tmp", "emptyDir": {}}),
     ];
     let mut mounts = common_mounts();
-    let (discovery, comparison) = discovery_containers(settings, node, &mut volumes);
+    let discovery = discovery_container(settings, node, &mut volumes);
     mounts.push(json!({"name": "etcd", "mountPath": EXPORT_DIR, "readOnly": true}));
     if node.has_host_files {
         volumes.push(existing_directory("kubernetes", NODE_FILES_DIR));
@@ -93,7 +89,6 @@ pub(crate) fn control_plane_daemon_set(settings: &Settings, node: &NodeMounts) -
                     }}},
                     // Back up a node's etcd regardless of the node's taints.
                     "tolerations": [{"operator": "Exists"}],
-                    "initContainers": Vec::from_iter(comparison),
                     "containers": [container, discovery],
                     "volumes": volumes,
                 },
@@ -107,42 +102,22 @@ fn existing_directory(name: &str, path: &str) -> Value {
     json!({"name": name, "hostPath": {"path": path, "type": "Directory"}})
 }
 
-/// Builds the container that finds the node's etcd, and adds its volumes to `volumes`. While it
-/// keeps all of `/etc`, an init container checks whether that is still necessary.
-fn discovery_containers(
-    settings: &Settings,
-    node: &NodeMounts,
-    volumes: &mut Vec<Value>,
-) -> (Value, Option<Value>) {
+/// Builds the container that finds the node's etcd, and adds its volumes to `volumes`.
+fn discovery_container(settings: &Settings, node: &NodeMounts, volumes: &mut Vec<Value>) -> Value {
     volumes.push(json!({"name": "etcd", "emptyDir": {"medium": "Memory"}}));
-    let mut mount = |prefix: &str, root: &str, more: Option<&str>| -> Vec<Value> {
-        let dirs = nodes::searched_dirs(&node.settings, more).into_iter().enumerate();
-        let add = |(number, path)| {
-            let name = format!("{prefix}{number}");
-            let kind = if nodes::is_default_dir(path) { "DirectoryOrCreate" } else { "Directory" };
-            volumes.push(json!({"name": name, "hostPath": {"path": path, "type": kind}}));
-            json!({"name": name, "mountPath": format!("{root}{path}"), "readOnly": true})
-        };
-        dirs.map(add).collect()
-    };
-    let (mut mounts, comparison) = if node.keeps_etc {
-        let wide = mount(WIDE_VOLUME_PREFIX, HOST_ROOT, Some("/etc"));
-        let both = [wide.clone(), mount("searched-", NARROW_ROOT, None)].concat();
-        (wide, Some(discovery_container(settings, "comparison", &["--compare"], &both)))
-    } else {
-        (mount("searched-", HOST_ROOT, None), None)
-    };
-    mounts.insert(0, json!({"name": "etcd", "mountPath": EXPORT_DIR}));
-    (discovery_container(settings, "discovery", &[], &mounts), comparison)
-}
-
-fn discovery_container(settings: &Settings, name: &str, flags: &[&str], mounts: &[Value]) -> Value {
-    let args = [&["operator", "discovery"], flags].concat();
+    let mut mounts = vec![json!({"name": "etcd", "mountPath": EXPORT_DIR})];
+    for (number, path) in nodes::searched_dirs(&node.settings).into_iter().enumerate() {
+        let name = format!("searched-{number}");
+        let kind = if nodes::is_default_dir(path) { "DirectoryOrCreate" } else { "Directory" };
+        let mount_path = format!("{HOST_ROOT}{path}");
+        volumes.push(json!({"name": name, "hostPath": {"path": path, "type": kind}}));
+        mounts.push(json!({"name": name, "mountPath": mount_path, "readOnly": true}));
+    }
     json!({
-        "name": name,
+        "name": "discovery",
         "image": settings.image,
         "imagePullPolicy": "IfNotPresent",
-        "args": args,
+        "args": ["operator", "discovery"],
         "resources": {"requests": {"cpu": "5m", "memory": "16Mi"}, "limits": {"memory": "128Mi"}},
         "securityContext": {
             "allowPrivilegeEscalation": false,

@@ -7,8 +7,6 @@ use kube::ResourceExt;
 use rekindle_config::Config;
 use rekindle_operator::desired::{Access, CONFIG_KEY, CurrentState, DesiredState, desired};
 use rekindle_operator::manifests::monitoring;
-use rekindle_operator::nodes::keeps_etc;
-use rekindle_operator::released_text::MountComparison;
 use rekindle_operator::resources::{EtcdBackupConfiguration, FurtherStorage, HostFiles, S3};
 use rekindle_operator::settings::{Settings, Volume};
 use serde_json::{Value, json};
@@ -51,7 +49,6 @@ fn a_world(configurations: impl IntoIterator<Item = EtcdBackupConfiguration>) ->
             a_secret("tls", &["ca.crt", "tls.crt", "tls.key"]),
         ]),
         access: Access::from([("token".to_owned(), b"0123456789abcdef".to_vec())]),
-        keeps_etc: false,
     }
 }
 
@@ -379,35 +376,6 @@ fn only_the_discovery_container_sees_host_paths() {
     let then = wanted(&world);
     assert_eq!(then.verdicts["etcd"].errors[0].field, "hostPaths");
     assert_eq!(then.objects, first.objects, "the last valid paths stay in effect");
-}
-
-#[test]
-fn an_upgrade_keeps_etc_until_every_node_works_without_it() {
-    let daemon_set = |keeps_etc| {
-        let mut object = wanted(&CurrentState { keeps_etc, ..a_world([a_configuration(KUBEADM)]) })
-            .objects
-            .remove(1);
-        object["status"] = json!({"desiredNumberScheduled": 2});
-        object
-    };
-    let keeps = |object: &Value, messages: &[&str]| {
-        let pod = |message: &&str| {
-            let comparison = json!({"state": {"terminated": {"exitCode": 0, "message": message}}});
-            let pod = json!({"metadata": {}, "status": {"initContainerStatuses": [comparison]}});
-            Arc::new(serde_json::from_value(pod).unwrap())
-        };
-        let pods: Vec<_> = messages.iter().map(pod).collect();
-        keeps_etc(&serde_json::from_value(object.clone()).unwrap(), &pods)
-    };
-    let (wide, narrow) = (daemon_set(true), daemon_set(false));
-    assert!(
-        wide.to_string().contains(r#""path":"/etc","#)
-            && !narrow.to_string().contains(r#""path":"/etc","#)
-    );
-    assert!(!format!("{wide}{narrow}").contains("SYS_CHROOT"));
-    let suffices = MountComparison::NarrowSuffices.termination_message().unwrap();
-    assert!(keeps(&wide, &[]) && keeps(&wide, &[suffices, ""]));
-    assert!(!keeps(&wide, &[suffices; 2]) && !keeps(&narrow, &[]));
 }
 
 fn changed(name: &str, fields: &Value) -> EtcdBackupConfiguration {

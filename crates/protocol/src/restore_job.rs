@@ -21,8 +21,8 @@ pub const POINT_FIELD: &str = "spec.point.at:";
 /// Precedes a choice that is a snapshot.
 pub const SNAPSHOT_FIELD: &str = "spec.source.snapshot:";
 
-/// A phrase with which a refusal advises a change to the spec of an `EtcdRestore`. Released versions
-/// of `kubectl rekindle restore` replace these phrases with their flags, so they must not be reworded.
+/// A phrase with which a refusal advises a change to the spec of an `EtcdRestore`. `kubectl rekindle
+/// restore` finds these phrases in stored messages, so they must not be reworded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpecAdvice {
     /// Set `spec.ownerPaused`.

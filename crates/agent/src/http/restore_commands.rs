@@ -113,9 +113,7 @@ impl<'a> ClusterCommands<'a> {
                  prints its plan and asks for confirmation.",
             ),
         };
-        // With `@latest` alone, an older release would keep the data of a running cluster.
-        let from = (!is_down && at.is_none()).then_some("backup");
-        let recover = self.recover(source).optional_flag("--from", from);
+        let recover = self.recover(source);
         let preview = "Preview the recovery and the data that would be lost. This changes nothing.";
         let mut commands =
             vec![shown(preview, recover.clone().arg("--dry-run")), shown(does, recover)];
@@ -185,7 +183,7 @@ mod tests {
                 format!("rekindle archive export {point} snapshot.db {also}"),
             ]
         );
-        assert!(commands(false, "")[1].contains(" --from backup "));
+        assert!(commands(false, "")[1].contains("@latest"));
         let down = commands(true, "");
         assert_eq!(down[1], format!("rekindle recover --all-members '/my backup' {also}"));
         assert!(!down.concat().contains("put-back"));

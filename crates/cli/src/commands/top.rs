@@ -48,10 +48,10 @@ pub(crate) struct TopArgs {
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// CA bundle used to verify the agent's TLS certificate
-    #[arg(long = "cacert", alias = "ca", value_name = "FILE")]
+    #[arg(long = "cacert", value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// Refresh interval
-    #[arg(long = "interval", alias = "every", value_name = "DURATION")]
+    #[arg(long = "interval", value_name = "DURATION")]
     #[arg(value_parser = parse_duration, default_value = "2s")]
     pub every: Duration,
     /// Output format. JSON is printed once
@@ -78,14 +78,7 @@ struct Overview {
 }
 
 impl Overview {
-    /// `alarms` are the alerts about the agent. An agent of version 0.3 or older leaves them out of
-    /// its clusters.
-    fn new(alarms: Vec<Alarm>, mut clusters: Vec<ClusterView>) -> Self {
-        if !clusters.iter().flat_map(|view| &view.alarms).any(Alarm::is_about_agent) {
-            for view in &mut clusters {
-                view.add_alerts(&alarms);
-            }
-        }
+    fn new(alarms: Vec<Alarm>, clusters: Vec<ClusterView>) -> Self {
         let verdict = match &*clusters {
             [only] => only.verdict.clone(),
             all => headline(&Vec::from_iter(all.iter().map(|view| view.standing))),
@@ -253,15 +246,9 @@ impl AgentClient {
     }
 }
 
-/// Reads a text file without its byte order mark.
-fn read_file(path: &Path) -> Result<String, Failure> {
-    let text = rekindle_os::fs::read_small_text(path)
-        .map_err(|error| Failure::io("reading", path, &error))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
-}
-
 fn read_token(path: &Path) -> Result<String, Failure> {
-    let token = read_file(path)?;
+    let token = rekindle_os::fs::read_small_text(path)
+        .map_err(|error| Failure::io("reading", path, &error))?;
     if token.trim().is_empty() {
         return Err(Failure::usage(format!("token file {} is empty", path.display())));
     }
@@ -390,16 +377,12 @@ mod tests {
     }
 
     #[test]
-    fn shows_an_alert_about_the_agent_that_its_clusters_lack() {
+    fn shows_an_alert_about_the_agent_with_and_without_clusters() {
         let alarms = vec![alert("StateDiskFailing", "critical", "", "disk\x1b full")];
-        let old = Overview::new(alarms.clone(), clusters().split_off(2));
-        assert_eq!(
-            (old.clusters[0].standing, &old.clusters[0].alarms),
-            (Standing::Urgent, &alarms)
-        );
-        let new = Overview::new(alarms.clone(), old.clusters.clone());
-        assert_eq!(new.clusters, old.clusters);
-        for overview in [old, Overview::new(alarms, Vec::new())] {
+        let mut affected = clusters().split_off(2);
+        affected[0].add_alerts(&alarms);
+        for clusters in [affected, Vec::new()] {
+            let overview = Overview::new(alarms.clone(), clusters);
             let screen = render(&overview, 200, 24).join("\n");
             assert!(screen.contains(r"disk\x1b full") && !screen.contains("no alerts"), "{screen}");
             assert!(render(&overview, 200, 6).len() <= 6);

@@ -170,9 +170,8 @@ impl Applier {
         pod.metadata.name = Some(format!("{name}-dry-run"));
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &self.namespace);
         match api.create(&PostParams { dry_run: true, ..PostParams::default() }, &pod).await {
-            // The old pod still counts against a quota, and an older Role may create no pods.
+            // The old pod still counts against a quota.
             Err(kube::Error::Api(it)) if it.message.contains("exceeded quota") => Ok(()),
-            Err(error) if lacks_rights(&error) => Ok(()),
             created => created.map(drop),
         }
     }
@@ -182,12 +181,6 @@ impl Applier {
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
         Api::namespaced_with(self.client.clone(), &self.namespace, &resource)
     }
-}
-
-/// Whether the operator's Role forbids a request. Quotas and admission controllers also respond with
-/// 403, in other words.
-pub(super) fn lacks_rights(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(it) if it.code == 403 && it.message.contains("\" cannot "))
 }
 
 fn str_or_empty(value: &Value) -> &str {

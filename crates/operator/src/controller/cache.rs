@@ -126,11 +126,6 @@ impl WatchCache {
         self.fetched.lock().retain(|_, it| it.at.elapsed() < FETCHED_TTL);
     }
 
-    /// Returns the DaemonSet of the agents on control-plane nodes.
-    pub(super) fn daemon_set(&self) -> Option<Arc<DaemonSet>> {
-        self.daemon_sets.find(|it| it.name_any() == CONTROL_PLANE)
-    }
-
     pub(super) fn pods(&self) -> Vec<Arc<Pod>> {
         self.pods.state()
     }

@@ -19,11 +19,10 @@ pub use lease::Lease;
 use crate::agent_status::AgentStatuses;
 use crate::desired::{CurrentState, DesiredState, desired};
 use crate::fleet::Fleet;
-use crate::report::Problems;
+use crate::report::{self, Problems};
 use crate::resources::{Condition, ConfigurationStatus, EtcdBackupConfiguration, NamedSecret};
 use crate::settings::Settings;
 use crate::workloads::MANAGER;
-use crate::{nodes, report};
 use agents::Agents;
 use apply::Applier;
 use cache::WatchCache;
@@ -138,8 +137,7 @@ impl Controller<'_> {
         }
         let access = self.applier.ensure_access(&secrets).await?;
         let pods = self.watched.pods();
-        let keeps_etc = self.watched.daemon_set().is_some_and(|it| nodes::keeps_etc(&it, &pods));
-        let world = CurrentState { configurations, secrets, access, keeps_etc };
+        let world = CurrentState { configurations, secrets, access };
         let mut wanted = desired(&world, &self.settings);
         let applied = self.applier.apply(&wanted.objects, &self.watched).await;
         for verdict in wanted.verdicts.values_mut() {

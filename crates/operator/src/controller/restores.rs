@@ -7,13 +7,12 @@ mod actions;
 mod admission;
 mod observe;
 
-use super::apply::lacks_rights;
 use super::cache::WatchCache;
 use super::events::Recorder;
-use crate::released_text::RestoreMessage;
 use crate::resources::{EtcdRestore, NamedSecret, RestorePhase, RestoreStatus};
 use crate::restore::machine::{self, Step};
 use crate::restore::source::{self, Source};
+use crate::restore_message::RestoreMessage;
 use crate::settings::{Settings, Volume};
 use crate::workloads::MANAGER;
 use futures_util::StreamExt;
@@ -269,6 +268,12 @@ fn poll_interval(restore: &EtcdRestore) -> Duration {
 
 fn has_code(error: &kube::Error, code: u16) -> bool {
     matches!(error, kube::Error::Api(answer) if answer.code == code)
+}
+
+/// Whether the operator's Role forbids a request. Quotas and admission controllers also respond with
+/// 403, in other words.
+fn lacks_rights(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(it) if it.code == 403 && it.message.contains("\" cannot "))
 }
 
 /// Returns the refusal for a namespace without rights. Its command keeps the operator's settings.

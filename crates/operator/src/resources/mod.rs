@@ -28,7 +28,6 @@ pub use runs::{EtcdBackup, EtcdBackupSpec, EtcdDrill, EtcdDrillSpec, Phase, RunS
 pub use secret::NamedSecret;
 pub use status::{Condition, ConfigurationStatus, RestorePoints, Run};
 
-use crate::released_text::NOT_HANDLED;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSON,
 };
@@ -37,6 +36,9 @@ use serde_json::{Value, json};
 
 /// API group of all custom resources.
 pub const GROUP: &str = "rekindle.dev";
+/// The message that the API server shows until an operator writes a status.
+const NOT_HANDLED: &str = "No operator has handled this resource yet. Check that the operator runs, \
+    and that this resource is in the operator's namespace. It ignores all others.";
 
 /// Returns the CustomResourceDefinition of each resource.
 pub fn definitions() -> [CustomResourceDefinition; 4] {

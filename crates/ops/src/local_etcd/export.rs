@@ -41,17 +41,6 @@ pub fn export(root: &Path, directory: &Path, advice: &str) -> Result<String, Fai
     export_from(&Host::mounted_at(root), directory, advice)
 }
 
-/// Whether the directories below each of two roots give the same endpoints, flags and certificates.
-pub fn exports_are_equal(one: &Path, other: &Path) -> bool {
-    let contents = |root: &Path| {
-        let host = Host::mounted_at(root);
-        let etcd = search(&host, Purpose::Connect, None).ok()??.chosen;
-        let (exported, files) = read_client(&host, &etcd).ok()?;
-        Some((exported.endpoints, exported.flags, files))
-    };
-    contents(one).is_some_and(|first| Some(first) == contents(other))
-}
-
 pub(super) fn export_from(host: &Host, directory: &Path, advice: &str) -> Result<String, Failure> {
     let found = search(host, Purpose::Connect, None).map(|found| found.map(|it| it.chosen));
     // A manifest is moved away to stop etcd. The other members can still be backed up.

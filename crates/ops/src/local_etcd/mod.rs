@@ -38,7 +38,7 @@ pub(crate) use container::static_pod_binary;
 pub(crate) use distribution::DISTRIBUTIONS;
 pub use distribution::{Distribution, distributions_on_host, ensure_directory_not_owned};
 pub(crate) use env_file::parse as parse_env_file;
-pub use export::{EXPORT_FILE, EXPORT_VAR, export, exports_are_equal};
+pub use export::{EXPORT_FILE, EXPORT_VAR, export};
 pub(crate) use host::unit_properties;
 pub use model::{ClientSettings, LocalEtcd, Supervisor};
 pub use procedure::Procedure;

@@ -44,9 +44,8 @@ impl Trial {
         println!("earlier       continuous backup runs, and {} is saved", files(&before)[0]);
 
         println!("upgraded      {}", self.is_installed()?);
-        // The agents of 0.1 mount /etc, and keep it until a new agent shows that it is not needed.
-        self.interrupt.until("the agents have the new image, without /etc", WITHIN, || {
-            Ok((self.agent_image()? != EARLIER && !self.mounts_etc()?).then_some(()))
+        self.interrupt.until("the agents have the new image", WITHIN, || {
+            Ok((self.agent_image()? != EARLIER).then_some(()))
         })?;
         self.kubectl(&["rollout", "status", AGENTS, "--timeout=120s"])?;
         let file = self.next_snapshot()?;
@@ -67,12 +66,5 @@ impl Trial {
     fn agent_image(&self) -> Result<Value> {
         Ok(self.json(&["get", AGENTS])?["spec"]["template"]["spec"]["containers"][0]["image"]
             .take())
-    }
-
-    fn mounts_etc(&self) -> Result<bool> {
-        let agents = self.json(&["get", AGENTS])?;
-        let mut volumes =
-            agents["spec"]["template"]["spec"]["volumes"].as_array().into_iter().flatten();
-        Ok(volumes.any(|volume| volume["hostPath"]["path"] == "/etc"))
     }
 }

@@ -301,16 +301,7 @@ fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> R
     let read = std::fs::read(&answer).map_err(|error| Failure::io("reading", &answer, &error))?;
     let _ = std::fs::remove_file(&answer);
     let records: Vec<Record> = serde_json::from_slice(&read).unwrap_or_default();
-    report_backup_results(&records)?;
-    let is_named =
-        |record: &Record| record.output.as_ref().is_some_and(|it| it.get("name").is_some());
-    if request.name.is_some() && !records.iter().all(is_named) {
-        let message =
-            "the backup was saved without a name, because the running agent is an older release";
-        return Err(Failure::new(Code::Failed, message)
-            .remedy("restart the agent, and run the command again"));
-    }
-    Ok(())
+    report_backup_results(&records)
 }
 
 /// Fails unless an agent is running.

@@ -5,11 +5,9 @@
 
 use crate::logging::{self, LogFormat, Mode};
 use rekindle_agent::log::{Level, LogLine};
-use rekindle_operator::nodes::{EXPORT_DIR, HOST_PATHS_FIELD, HOST_ROOT, NARROW_ROOT};
-use rekindle_operator::released_text::MountComparison;
+use rekindle_operator::nodes::{EXPORT_DIR, HOST_PATHS_FIELD, HOST_ROOT};
 use rekindle_ops::local_etcd;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_protocol::restore_job::OUTCOME_PATH;
 use signal_hook::consts::SIGTERM;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,20 +16,6 @@ use std::time::Duration;
 
 /// Interval between searches, which pick up renewed certificates and changed settings.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Reports whether the agent would find the same etcd without the node's `/etc`. It never fails,
-/// because the agent waits for it.
-pub(super) fn compare() {
-    let comparison = if local_etcd::exports_are_equal(Path::new(HOST_ROOT), Path::new(NARROW_ROOT))
-    {
-        MountComparison::NarrowSuffices
-    } else {
-        MountComparison::Unconfirmed
-    };
-    if let Some(message) = comparison.termination_message() {
-        _ = std::fs::write(OUTCOME_PATH, message);
-    }
-}
 
 pub(super) fn run() -> Result<(), Failure> {
     logging::set_mode(Mode::Service(LogFormat::Text));

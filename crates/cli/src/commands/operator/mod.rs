@@ -123,11 +123,7 @@ pub(crate) enum OperatorCommand {
     Pod(pod::PodArgs),
     /// Find the node's etcd inside a pod that the operator created.
     #[command(hide = true)]
-    Discovery {
-        /// Only report whether fewer directories find the same etcd.
-        #[arg(long, hide = true)]
-        compare: bool,
-    },
+    Discovery,
     #[command(hide = true)]
     RestoreJob(restore_job::RestoreJobArgs),
 }
@@ -167,11 +163,7 @@ pub(crate) fn run(context: &Context, args: &OperatorArgs) -> Result<(), Failure>
         Some(OperatorCommand::Backup(args)) => run_now::backup(args),
         Some(OperatorCommand::Drill(args)) => run_now::drill(args),
         Some(OperatorCommand::Restore(args)) => restore::run(context, args),
-        Some(OperatorCommand::Discovery { compare: false }) => discovery::run(),
-        Some(OperatorCommand::Discovery { compare: true }) => {
-            discovery::compare();
-            Ok(())
-        }
+        Some(OperatorCommand::Discovery) => discovery::run(),
         Some(OperatorCommand::Pod(args)) => pod::run(context, args),
         Some(OperatorCommand::RestoreJob(args)) => restore_job::run(context, args),
     }

@@ -10,11 +10,11 @@ use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use rekindle_archive::points::Position;
 use rekindle_config::parse_duration;
-use rekindle_operator::released_text::{RefusalPart, StoredRefusal};
 use rekindle_operator::resources::{
     EtcdRestore, EtcdRestoreSpec, RestoreMember, RestoreOverrides, RestorePhase, RestorePlan,
     RestorePoint, RestoreSource, RestoreStatus, StatefulSetRef,
 };
+use rekindle_operator::restore_message::{RefusalPart, StoredRefusal};
 use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
@@ -149,7 +149,7 @@ pub(super) fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> 
 }
 
 /// The restore point of the flags. Times are resolved with this host's clock and zone. A plain time
-/// or revision goes into its own field, which older operators understand too.
+/// or revision goes into its own field.
 fn restore_point(args: &RestoreArgs) -> Result<Option<RestorePoint>, Failure> {
     let options = PointOptions { moment: args.moment.clone(), timeline: None };
     let text = match &args.point {
@@ -527,12 +527,12 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_read_from_its_message_only_if_it_has_no_kind() {
+    fn a_refusal_gets_the_remedy_of_its_kind() {
         for (refusal_kind, message, want) in [
             (Some(FailureKind::LiveCluster), "reworded", FailureKind::LiveCluster),
             (Some(FailureKind::Refused), "set allowLiveCluster", FailureKind::Refused),
-            (None, "set allowLiveCluster", FailureKind::LiveCluster),
-            (None, "use spec.overrides.dataDir", FailureKind::NeedsOverrides),
+            (Some(FailureKind::NeedsOverrides), "reworded", FailureKind::NeedsOverrides),
+            (None, "set allowLiveCluster", FailureKind::Refused),
         ] {
             let message = message.to_owned();
             let failure = refusal(&RestoreStatus { refusal_kind, message, ..Default::default() });

@@ -191,12 +191,8 @@ impl Executor {
         source: Option<&Source>,
     ) -> Result<Job, kube::Error> {
         let account = order.target.pod_template.service_account_name.as_deref();
-        let account =
-            match self.api::<ServiceAccount>(restore).get_opt(account.unwrap_or("default")).await {
-                // A restore that began before an upgrade may have the older Role.
-                Err(error) if has_code(&error, 403) => None,
-                account => account?,
-            };
+        let accounts = self.api::<ServiceAccount>(restore);
+        let account = accounts.get_opt(account.unwrap_or("default")).await?;
         let context = JobContext {
             restore,
             stateful_set: observed.stateful_set.as_ref(),

@@ -11,22 +11,10 @@ use std::fs;
 use std::time::Duration;
 
 const RECOVERY_KEY: &str = "/etc/rekindle/recovery-key.txt";
-/// The exit code of `rekindle agent --check` for an invalid configuration.
-const INVALID_CONFIGURATION: i32 = 2;
 
-pub struct Installation {
-    /// The contents of the recovery key's file, which no host has any more.
-    pub recovery_key: String,
-    /// Whether the binary knows `alerts.accept`. Version 0.2 does not.
-    pub accepts_warning: bool,
-}
-
-/// `variables` has the storage's endpoint and credentials.
-pub fn install(
-    world: &World,
-    variables: &[(String, String)],
-    receivers: &Receivers,
-) -> Installation {
+/// `variables` has the storage's endpoint and credentials. Returns the contents of the recovery
+/// key's file, which no host has any more.
+pub fn install(world: &World, variables: &[(String, String)], receivers: &Receivers) -> String {
     let first = world.node(0);
     run_init(world, first, variables);
     let recovery_key = fs::read_to_string(first.path(RECOVERY_KEY)).unwrap();
@@ -35,10 +23,6 @@ pub fn install(
         world.node(host).write(IDENTITY, &fs::read_to_string(first.path(IDENTITY)).unwrap());
         run_init(world, world.node(host), variables);
     }
-    edit_config(first, |config| config["alerts"] = json!({"accept": [EXPECTED_WARNING]}));
-    let check = first.shell("rekindle agent --check").output().unwrap();
-    let accepts_warning = check.status.code() != Some(INVALID_CONFIGURATION);
-    log(format!("the agent knows alerts.accept: {accepts_warning}"));
     for host in 0..HOSTS {
         let node = world.node(host);
         let chat = secret_file(node, "chat-url", &receivers.chat_url(host));
@@ -46,12 +30,11 @@ pub fn install(
         edit_config(node, |config| {
             config["webhooks"] = json!([{"format": "slack", "url": chat}]);
             config["heartbeat"] = json!({"url": heartbeat});
-            config["alerts"] =
-                if accepts_warning { json!({"accept": [EXPECTED_WARNING]}) } else { json!({}) };
+            config["alerts"] = json!({"accept": [EXPECTED_WARNING]});
             shorten_intervals(config);
         });
     }
-    Installation { recovery_key, accepts_warning }
+    recovery_key
 }
 
 fn run_init(world: &World, node: &Node, variables: &[(String, String)]) {

@@ -123,9 +123,9 @@ fn with_clients<T>(world: &World, action: impl FnOnce() -> T) -> T {
 fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violation> {
     let mut storage = Storage::new(world);
     let receivers = Receivers::start();
-    let installation = install::install(world, &storage.variables(), &receivers);
-    let oracle = Oracle::new(world, rekindle, &installation.recovery_key, storage.variables());
-    let mut observer = Observer::new(world, &oracle, &receivers, installation.accepts_warning);
+    let recovery_key = install::install(world, &storage.variables(), &receivers);
+    let oracle = Oracle::new(world, rekindle, &recovery_key, storage.variables());
+    let mut observer = Observer::new(world, &oracle, &receivers);
     (0..HOSTS).for_each(|host| world.start_agent(host));
     let writer = observer.check_green_at_first()?;
     event(format!("all agents are green, and m{writer} is the writer"));

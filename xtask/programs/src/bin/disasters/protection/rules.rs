@@ -3,7 +3,7 @@
 use super::choices::HOSTS;
 use super::faults::Incident;
 use super::oracle::{Oracle, Shortfall};
-use super::receivers::{ChatCount, ChatMessage, EXPECTED_WARNING, HEALED_WARNING, Receivers};
+use super::receivers::{ChatCount, ChatMessage, HEALED_WARNING, Receivers};
 use super::status::Status;
 use super::storage::Storage;
 use super::{MAX_LAG, Rule, VERIFY_INTERVAL, Violation, event};
@@ -24,7 +24,6 @@ pub struct Observer<'a> {
     world: &'a World,
     oracle: &'a Oracle<'a>,
     receivers: &'a Receivers,
-    accepts_warning: bool,
     /// What each agent said last. Only changes are logged.
     summaries: [String; HOSTS],
 }
@@ -44,13 +43,8 @@ struct Round {
 }
 
 impl<'a> Observer<'a> {
-    pub fn new(
-        world: &'a World,
-        oracle: &'a Oracle<'a>,
-        receivers: &'a Receivers,
-        accepts_warning: bool,
-    ) -> Self {
-        Self { world, oracle, receivers, accepts_warning, summaries: Default::default() }
+    pub fn new(world: &'a World, oracle: &'a Oracle<'a>, receivers: &'a Receivers) -> Self {
+        Self { world, oracle, receivers, summaries: Default::default() }
     }
 
     /// Waits for one polling interval, and asks the agents of `hosts`.
@@ -183,10 +177,7 @@ impl<'a> Observer<'a> {
 
     fn chat_count(&self, host: usize) -> ChatCount {
         let inbox = self.receivers.inbox(host);
-        let counts = |it: &&ChatMessage| {
-            (self.accepts_warning || !it.title.contains(EXPECTED_WARNING))
-                && !it.title.contains(HEALED_WARNING)
-        };
+        let counts = |it: &&ChatMessage| !it.title.contains(HEALED_WARNING);
         ChatCount::of(inbox.messages.iter().filter(counts))
     }
 
