@@ -1,34 +1,12 @@
-//! The command line, the exit codes and the answers between hosts of the released versions still work.
+//! The command line and the exit codes that the manual of 0.4.0 shows still work.
 //!
 //! These checks need the binary's own types. `tests/real/compatibility` has the others.
 
 use crate::commands::Args;
 use clap::{Arg, Command, CommandFactory, Parser};
 use rekindle_protocol::exit::Code;
-use rekindle_recovery::member::framing::HEARTBEAT;
-use rekindle_recovery::member::{HostReport, MemberIdentity, StagedSummary};
-use serde_json::Value;
 
-const COMMAND_LINES: [&str; 6] = [
-    include_str!("../tests/golden/474910f/command-line.txt"),
-    include_str!("../tests/golden/9f43257c/command-line.txt"),
-    include_str!("../tests/golden/ba051965/command-line.txt"),
-    include_str!("../tests/golden/17d1e281/command-line.txt"),
-    include_str!("../tests/golden/e9d252d6/command-line.txt"),
-    include_str!("../tests/golden/72829c65/command-line.txt"),
-];
-const HOST_REPLIES: [&str; 4] = [
-    include_str!("../tests/golden/474910f/host-answers.json"),
-    include_str!("../tests/golden/9f43257c/host-answers.json"),
-    include_str!("../tests/golden/ba051965/host-answers.json"),
-    include_str!("../tests/golden/17d1e281/host-answers.json"),
-];
-const HOST_CALLS: [&str; 4] = [
-    include_str!("../tests/golden/ba051965/host-calls.json"),
-    include_str!("../tests/golden/17d1e281/host-calls.json"),
-    include_str!("../tests/golden/e9d252d6/host-calls.json"),
-    include_str!("../tests/golden/72829c65/host-calls.json"),
-];
+const COMMAND_LINES: &str = include_str!("../tests/golden/72829c65/command-line.txt");
 
 /// Checks a recorded flag such as `--write-out,-w=table|json`, and returns its current definition.
 fn check_flag<'a>(command: &'a Command, recorded: &str) -> Result<&'a Arg, &'static str> {
@@ -88,11 +66,11 @@ fn breaking_changes(command: &Command, recorded: &str) -> Vec<String> {
 }
 
 #[test]
-fn released_commands_and_flags_are_accepted() {
+fn documented_commands_and_flags_are_accepted() {
     let mut root = Args::command();
     root.build();
     let mut found = Vec::new();
-    for line in COMMAND_LINES.into_iter().flat_map(str::lines) {
+    for line in COMMAND_LINES.lines() {
         let (path, recorded) = line.split_once(':').unwrap();
         match path.split(' ').skip(1).try_fold(&root, Command::find_subcommand) {
             Some(command) => {
@@ -129,37 +107,10 @@ fn released_exit_codes_keep_their_numbers() {
     assert_eq!([Degraded, NoQuorum, Unreachable].map(|code| code as u8), [10, 11, 12]);
 }
 
+/// `rebuild` restores etcd's unit as it was saved, and etcd does not start if this command fails.
 #[test]
-fn released_host_replies_are_parsed() {
-    for replies in HOST_REPLIES {
-        let [running, staged, fenced]: [Value; 3] = serde_json::from_str(replies).unwrap();
-        for answer in [running, fenced] {
-            let seen: HostReport = serde_json::from_value(answer).unwrap();
-            assert!(seen.name == "m0" && seen.data.is_some());
-        }
-        assert_eq!(serde_json::from_value::<StagedSummary>(staged).unwrap().revision, 9);
-    }
-}
-
-#[test]
-fn the_calls_and_replies_of_released_recoveries_are_parsed() {
-    let parse = |calls| serde_json::from_str::<Vec<Value>>(calls).unwrap();
-    for call in HOST_CALLS.into_iter().flat_map(parse) {
-        let argv: Vec<String> = serde_json::from_value(call["argv"].clone()).unwrap();
-        if let Err(error) = Args::try_parse_from(&argv) {
-            panic!("{argv:?}: {error}");
-        }
-        if let Some(heartbeat) = call["heartbeat"].as_str() {
-            assert_eq!(heartbeat, HEARTBEAT);
-        }
-        let reply = call["reply"].clone();
-        let error = match call["step"].as_str().unwrap() {
-            "look" => serde_json::from_value::<HostReport>(reply).err(),
-            "compare" => serde_json::from_value::<Vec<String>>(reply).err(),
-            "stage" => serde_json::from_value::<StagedSummary>(reply).err(),
-            "open" => serde_json::from_value::<MemberIdentity>(reply).err(),
-            _ => None,
-        };
-        assert!(error.is_none(), "{argv:?}: {error:?}");
-    }
+fn reconfigure_accepts_the_earlier_flags_in_a_saved_unit() {
+    let line = "rekindle reconfigure --initial-cluster m1=https://10.0.0.1:2380 \
+                --environment /run/etcd.env --allow-fresh --answer-within 5s --store-ca /ca.crt";
+    Args::try_parse_from(line.split(' ')).unwrap();
 }

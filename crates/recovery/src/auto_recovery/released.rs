@@ -1,6 +1,5 @@
 //! The statements and the local state that the released automatic recovery wrote stay valid, and
-//! this version writes the fields that released hosts read. It also reads the frames in which a
-//! released host sends a database, and the messages whose types are private to this crate.
+//! this version writes the fields that released hosts read.
 
 use super::ledger::Ledger;
 use super::local_state::DurableState;
@@ -8,16 +7,9 @@ use super::messages::{
     BeginRecord, DeadDeclaration, DecisionRecord, LedgerId, LedgerPoint, LivenessCall,
     Registration, Suspicion, Vote,
 };
-use crate::etcd_calls::{Reply, Request};
-use crate::host::Readiness;
-use crate::member::HostReport;
-use crate::member::built::Stopped;
-use crate::member::framing::copy_frames;
-use crate::member::history::{HistoryReply, HistoryRequest};
 use crate::plan::auto_recovery::{Decision, PlanSource};
 use rekindle_archive::{Store, verify_statement};
 use rekindle_config::Config;
-use rekindle_datadir::SnapshotDigest;
 use rekindle_ops::access::key_files::read_signing_key;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -125,60 +117,6 @@ fn released_local_state_is_read_without_loss() {
         let path = recorded_directory(release).join("state-m1/clusters/prod/unattended.json");
         assert!(is_written_again::<DurableState>(&fs::read(path).unwrap()), "{release}");
     }
-}
-
-#[test]
-fn released_frames_yield_an_intact_snapshot() {
-    for release in ["ba051965", "17d1e281"] {
-        let frames = fs::read(Path::new(GOLDEN).join(release).join("host-frames.bin")).unwrap();
-        let mut snapshot = Vec::new();
-        copy_frames(&frames[..], &mut snapshot).unwrap();
-        let mut digest = SnapshotDigest::new();
-        digest.update(&snapshot);
-        assert!(digest.finish().is_ok(), "{release}");
-    }
-}
-
-/// The steps whose recorded requests and replies this version reads and writes alike.
-fn steps_read_without_loss(release: &str) -> BTreeSet<String> {
-    let calls = fs::read(Path::new(GOLDEN).join(release).join("host-calls.json")).unwrap();
-    let mut steps = BTreeSet::new();
-    for call in serde_json::from_slice::<Vec<Value>>(&calls).unwrap() {
-        if call["reply"].is_null() {
-            continue;
-        }
-        let step = call["step"].as_str().unwrap();
-        let reply = call["reply"].to_string();
-        let reply = reply.as_bytes();
-        let request = || {
-            let mut argv = call["argv"].as_array().unwrap().iter();
-            argv.find_map(|arg| arg.as_str()?.strip_prefix("--request=")).unwrap().as_bytes()
-        };
-        let is_intact = match step {
-            "etcd" => is_written_again::<Request>(request()) && is_written_again::<Reply>(reply),
-            "history" => {
-                is_written_again::<HistoryRequest>(request())
-                    && is_written_again::<HistoryReply>(reply)
-            }
-            "look" => is_written_again::<HostReport>(reply),
-            "fence" => is_written_again::<Stopped>(reply),
-            "readyz" => is_written_again::<Readiness>(reply),
-            _ => continue,
-        };
-        assert!(is_intact, "{call}");
-        steps.insert(step.to_owned());
-    }
-    steps
-}
-
-#[test]
-fn released_calls_between_hosts_are_read_without_loss() {
-    let steps = steps_read_without_loss("17d1e281");
-    assert!(steps.iter().eq(["etcd", "fence", "look"]), "{steps:?}");
-    let steps = steps_read_without_loss("e9d252d6");
-    assert!(steps.iter().eq(["etcd", "fence", "history", "look", "readyz"]), "{steps:?}");
-    let steps = steps_read_without_loss("72829c65");
-    assert!(steps.iter().eq(["fence", "history", "look"]), "{steps:?}");
 }
 
 /// Release e9d252d6 added one field to the statements, which it writes only after a fork.

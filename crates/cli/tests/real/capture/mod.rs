@@ -1,7 +1,7 @@
 //! Tests of `rekindle capture` against real servers: every captured revision is restorable, even if
 //! processes are killed. Also tests the inspection of archives and other sources.
 
-mod api_server;
+pub mod api_server;
 mod bases;
 mod clusters;
 mod compactions;

@@ -161,8 +161,7 @@ fn released_routes_and_metrics_are_served(release: Release) {
     assert_eq!(golden::lost(&recorded, &current), [""; 0]);
 }
 
-/// Starts the agent of `verdicts.yaml`, waits for the recorded verdicts, and then calls `then`.
-fn with_recorded_verdicts(release: Release, then: impl FnOnce(&Agent<'_>)) {
+fn the_api_and_the_commands_for_an_agent_keep_their_output(release: Release) {
     let (scratch, closed) = (Scratch::new(release), HeldPort::new());
     let cluster = Cluster::start(Version::LATEST, Members(1));
     cluster.etcdctl(["put", "/app/0", "live"]);
@@ -182,20 +181,8 @@ fn with_recorded_verdicts(release: Release, then: impl FnOnce(&Agent<'_>)) {
             (!found.is_empty()).then(|| format!("{path}: {found:#?}"))
         });
     }
-    then(&agent);
-}
-
-#[test]
-fn the_api_keeps_its_verdicts() {
-    with_recorded_verdicts(Release::FIFTH, |_| {});
-}
-
-#[test]
-fn the_api_and_the_commands_for_an_agent_keep_their_output() {
-    with_recorded_verdicts(Release::SIXTH, |agent| {
-        let url = format!("http://{}", agent.address);
-        replay_in(agent.scratch, Release::SIXTH, "agent", &[("{agent}", &url)], |_| {});
-    });
+    let url = format!("http://{}", agent.address);
+    replay_in(&scratch, release, "agent", &[("{agent}", &url)], |_| {});
 }
 
 fn released_alerts_keep_their_names(release: Release) {
@@ -228,8 +215,10 @@ fn an_agent_resumes_from_released_state(release: Release) {
     assert_eq!(id, release.text("data/state/agent.id"));
 }
 
+for_each_release!(an_agent_resumes_from_released_state);
 for_each_release!(
+    [commit_72829c65: SIXTH],
     released_routes_and_metrics_are_served,
     released_alerts_keep_their_names,
-    an_agent_resumes_from_released_state
+    the_api_and_the_commands_for_an_agent_keep_their_output
 );

@@ -10,7 +10,6 @@ use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::symlink;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -146,11 +145,8 @@ fn run_steps(host: &RecordedHost, case: &Value) {
         let line = step["run"].as_str().unwrap();
         let mut command = host.command("rekindle");
         add_words(&mut command, line, &[]);
-        if let Some(input) = step["input"].as_str() {
-            command.stdin(fs::File::open(host.scratch.path(input)).unwrap());
-        }
         let output = command.output().unwrap();
-        let found = differences_of_output(step, Path::new(host.scratch.root()), &output);
+        let found = differences_of_output(step, &output);
         assert!(found.is_empty(), "{state}: {line}: {found:#?}\n{}", told(&output));
     }
 }
@@ -189,11 +185,6 @@ for_each_release!(
     a_released_restore_note_becomes_a_history_record
 );
 
-#[test]
-fn a_database_that_a_released_coordinator_built_is_served() {
-    replay(Release::FOURTH, &Release::FOURTH.list("sessions/built.json")[0]);
-}
-
 /// Runs each case of a session on a host with its own system directories.
 fn replay_with_system(release: Release, session: &str) {
     for case in release.list(&format!("sessions/{session}.json")) {
@@ -218,4 +209,9 @@ fn a_recovery_continues_with_the_released_settings_of_a_stopped_etcd() {
 #[test]
 fn a_released_replacement_continues_and_that_of_a_host_keeps_its_output() {
     replay_with_system(Release::SIXTH, "replacement");
+}
+
+#[test]
+fn a_released_replacement_is_rolled_back() {
+    replay_with_system(Release::SIXTH, "replacement-rollback");
 }

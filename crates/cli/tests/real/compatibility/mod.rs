@@ -1,7 +1,8 @@
-//! The interfaces and the stored data of the released versions still work. Each directory in
-//! `tests/golden` has a README that describes its files.
+//! The stored data of every release opens, and the interfaces in the manual of 0.4.0 still work. Each
+//! directory in `tests/golden` has a README that describes its files.
 
 mod agent;
+mod archives;
 mod golden;
 mod interrupted_recovery;
 mod recovery;

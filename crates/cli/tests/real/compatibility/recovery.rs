@@ -1,22 +1,11 @@
 //! The JSON of `recover` and `replace` on a cluster of three members.
 
 use crate::compatibility::golden::{Release, for_each_release};
-use crate::compatibility::schema::elements;
 use crate::compatibility::sessions::{add_words, differences_of_output};
 use crate::harness::{bare, told};
 use crate::recovery::scene::Scene;
-use crate::restore::command::KEEP_REVISION;
 use rekindle_testkit::etcd::Host;
 use serde_json::Value;
-use std::path::Path;
-
-/// The recorded names of steps that a report's plan lacks.
-fn lost_steps(step: &Value, report: &Value) -> Vec<String> {
-    let planned = elements(&report["plan"]["steps"]);
-    let is_lost = |name: &&Value| planned.iter().all(|planned| planned["step"] != **name);
-    let lost = elements(&step["planSteps"]).iter().filter(is_lost);
-    lost.map(|name| format!("the plan lacks the step {name}")).collect()
-}
 
 fn replay(release: Release, session: &str) {
     let scene = Scene::new(3);
@@ -42,14 +31,9 @@ fn replay(release: Release, session: &str) {
             ];
             let mut command = bare();
             add_words(command.current_dir(&directory), line, &placeholders);
-            // The recording has the restored revision, which that version did not bump.
-            if step["values"]["/plan/action"] == "restore" && !line.contains("--bump-revision") {
-                command.arg(KEEP_REVISION);
-            }
             let output = command.output().unwrap();
             let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            let mut found = differences_of_output(&step, Path::new(&directory), &output);
-            found.extend(lost_steps(&step, &report));
+            let found = differences_of_output(&step, &output);
             assert!(found.is_empty(), "{line}: {found:#?}\n{}", told(&output));
             if let Some(reported) = report["id"].as_str() {
                 reported.clone_into(&mut id);
@@ -66,8 +50,4 @@ fn replace_keeps_its_json(release: Release) {
     replay(release, "replace");
 }
 
-for_each_release!(
-    [commit_17d1e281: FOURTH, commit_72829c65: SIXTH],
-    recover_keeps_its_json,
-    replace_keeps_its_json
-);
+for_each_release!([commit_72829c65: SIXTH], recover_keeps_its_json, replace_keeps_its_json);

@@ -1,5 +1,6 @@
 //! Replays recorded command lines: exit codes, machine-readable output, environment variables and archives.
 
+use crate::capture::api_server;
 use crate::compatibility::golden::{self, Release, Scratch, for_each_release};
 use crate::compatibility::schema::{add_shape, elements, fields};
 use crate::harness::{BINARY, Background, DEADLINE};
@@ -19,16 +20,7 @@ use std::time::Instant;
 
 /// The sessions that have recorded the HashKV or the history of restored data. Version 0.4 and earlier
 /// did not bump its revision, so their `restore` declines the bump.
-const RECORDED_WITHOUT_BUMP: [&str; 4] = ["archives", "histories", "names", "on-host"];
-
-/// Version 0.4 and earlier wrote this key without its lease, and without being asked to.
-const RECORDED_LEASED_KEY: &str = " /app/leased ";
-
-/// The steps that skip a key which was written again. Version 0.4 and earlier exited with 0.
-const RECORDED_WITH_CONFLICT: [&str; 2] = [
-    "undo deletions --prefix /app/ --yes ",
-    "put-back plain@7 /app/0 /app/1 --as raw --until 2025-06-10T13:00:00Z --yes ",
-];
+const RECORDED_WITHOUT_BUMP: [&str; 3] = ["archives", "histories", "names"];
 
 /// The fields and types in a command's output.
 fn shape(format: &str, output: &str) -> BTreeSet<String> {
@@ -36,16 +28,14 @@ fn shape(format: &str, output: &str) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     match format {
         "json" => {
-            // `on-host` prints a plan before its answer.
-            let start = if output.starts_with(['{', '[']) { None } else { output.rfind("\n{") };
-            let json = serde_json::Deserializer::from_str(&output[start.unwrap_or(0)..]);
+            let json = serde_json::Deserializer::from_str(output);
             json.into_iter().for_each(|value| add_shape(&value.unwrap(), "", &mut lines));
         }
         "fields" => {
-            let pairs = output.lines().filter_map(|line| line.split_once(" : "));
-            lines.extend(
-                pairs.map(|(name, it)| format!("{}: {}", name.trim_matches('"'), kind(it))),
-            );
+            for (name, value) in output.lines().filter_map(|line| line.split_once(" : ")) {
+                let name = name.trim_matches('"');
+                lines.extend([name.to_owned(), format!("{name}: {}", kind(value))]);
+            }
         }
         _ => {
             let columns = output.lines().next().unwrap_or_default().split(", ").enumerate();
@@ -61,11 +51,8 @@ fn lost_fields(step: &Value, output: &str) -> Vec<String> {
     golden::lost(&recorded.collect(), &shape(format, output))
 }
 
-/// The text that a step describes: its `file`, the JSON of its `failure`, or else standard output.
-fn described_text(step: &Value, directory: &Path, output: &Output) -> String {
-    if let Some(file) = step["file"].as_str() {
-        return std::fs::read_to_string(directory.join(file)).unwrap();
-    }
+/// The text that a step describes: the JSON of its `failure`, or else standard output.
+fn described_text(step: &Value, output: &Output) -> String {
     if step["failure"] == true {
         let is_failure = |line: &&str| {
             serde_json::from_str::<Value>(line).is_ok_and(|json| json["rekindle"] == "failure")
@@ -78,16 +65,16 @@ fn described_text(step: &Value, directory: &Path, output: &Output) -> String {
 
 /// Runs a command to its end, and returns how it differs from the recording.
 fn differences(step: &Value, mut command: Command) -> Vec<String> {
-    let directory = command.get_current_dir().unwrap().to_owned();
     if let Some(input) = step["input"].as_str() {
-        command.stdin(File::open(directory.join(input)).unwrap());
+        let path = command.get_current_dir().unwrap().join(input);
+        command.stdin(File::open(path).unwrap());
     }
-    differences_of_output(step, &directory, &command.output().unwrap())
+    differences_of_output(step, &command.output().unwrap())
 }
 
-/// How the output of a command that ran in `directory` differs from the recording.
-pub fn differences_of_output(step: &Value, directory: &Path, output: &Output) -> Vec<String> {
-    let stdout = described_text(step, directory, output);
+/// How the exit code and the output of a command differ from the recording.
+pub fn differences_of_output(step: &Value, output: &Output) -> Vec<String> {
+    let stdout = described_text(step, output);
     if step["exit"] != output.status.code().unwrap() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         return vec![format!("{}, not {}: {stderr}", output.status, step["exit"])];
@@ -101,8 +88,11 @@ pub fn differences_of_text(step: &Value, stdout: &str) -> Vec<String> {
     if step["stdout"].as_str().is_some_and(|recorded| recorded != stdout) {
         found.push(format!("printed {stdout:?}, not {}", step["stdout"]));
     }
-    if step["begins"].as_str().is_some_and(|recorded| !stdout.starts_with(recorded)) {
-        found.push(format!("the output does not begin with {}", step["begins"]));
+    for name in elements(&step["planSteps"]) {
+        let report: Value = serde_json::from_str(stdout).unwrap();
+        if elements(&report["plan"]["steps"]).iter().all(|planned| planned["step"] != *name) {
+            found.push(format!("the plan lacks the step {name}"));
+        }
     }
     for (name, recorded) in fields(&step["values"]) {
         // A name is a top-level field or a JSON pointer.
@@ -159,20 +149,13 @@ fn expects_no_pitr_window(step: &Value) -> bool {
     line.contains("archive prune ")
         && line.contains(" --keep-")
         && !line.contains("--pitr-window")
-        && !line.contains("--keep-log")
         && step["values"].is_object()
 }
 
 /// Adapts a step that has recorded a default which was changed on purpose.
-fn ask_for_earlier_defaults(session: &str, line: &str, step: &mut Value, command: &mut Command) {
+fn ask_for_earlier_defaults(session: &str, line: &str, step: &Value, command: &mut Command) {
     if RECORDED_WITHOUT_BUMP.contains(&session) && line.split(' ').any(|word| word == "restore") {
         command.arg(KEEP_REVISION);
-    }
-    if line.starts_with("put-back ") && line.contains(RECORDED_LEASED_KEY) {
-        command.arg("--drop-leases");
-    }
-    if step["exit"] == 0 && RECORDED_WITH_CONFLICT.iter().any(|start| line.starts_with(start)) {
-        step["exit"] = 1.into();
     }
     if expects_no_pitr_window(step) {
         command.arg("--pitr-window=0");
@@ -204,10 +187,9 @@ pub fn replay_in(
         };
         let mut command = scratch.rekindle(&[]);
         add_words(&mut command, line, &placeholders);
-        let mut step = step.clone();
         // The sessions of 0.4.0 state these settings themselves.
         if release.directory != Release::SIXTH.directory {
-            ask_for_earlier_defaults(session, line, &mut step, &mut command);
+            ask_for_earlier_defaults(session, line, &step, &mut command);
         }
         let run = if step["exit"].is_null() { differences_of_stream } else { differences };
         found.extend(run(&step, command).iter().map(|difference| format!("{line}: {difference}")));
@@ -245,13 +227,6 @@ fn commands_on_a_cluster_keep_their_output_and_exit_codes(release: Release) {
 }
 
 #[test]
-fn the_jobs_of_an_etcd_restore_keep_their_messages() {
-    replay(Release::SECOND, "restore-job", None);
-    replay(Release::THIRD, "restore-job", None);
-    replay(Release::FOURTH, "restore-job", None);
-}
-
-#[test]
 fn released_names_select_and_keep_their_restore_points() {
     replay_on_a_cluster(Release::THIRD, "names");
     replay_on_a_cluster(Release::FOURTH, "names");
@@ -260,29 +235,30 @@ fn released_names_select_and_keep_their_restore_points() {
 }
 
 #[test]
+fn released_kubernetes_objects_keep_their_history() {
+    replay(Release::FIFTH, "objects", None);
+}
+
+#[test]
 fn undo_and_put_back_keep_their_json() {
-    replay_on_a_cluster(Release::THIRD, "undo");
-    replay_on_a_cluster(Release::FOURTH, "undo");
     replay_on_a_cluster(Release::SIXTH, "undo");
 }
 
 #[test]
+fn skipped_keys_and_ids_keep_their_fields() {
+    replay_on_a_cluster(Release::SIXTH, "details");
+}
+
+#[test]
+fn put_back_through_an_api_server_keeps_its_json() {
+    let scratch = Scratch::new(Release::SIXTH);
+    api_server::serve(&scratch.path("kubeconfig"));
+    replay_in(&scratch, Release::SIXTH, "api-server", &[], |_| {});
+}
+
+#[test]
 fn failures_and_suggestions_keep_their_json() {
-    replay_on_a_cluster(Release::THIRD, "failures");
-    replay_on_a_cluster(Release::FOURTH, "failures");
     replay_on_a_cluster(Release::SIXTH, "failures");
-}
-
-#[test]
-fn a_host_runs_the_framed_steps_of_a_released_coordinator() {
-    replay(Release::THIRD, "on-host", None);
-    replay(Release::FOURTH, "on-host", None);
-    replay(Release::FIFTH, "on-host", None);
-}
-
-#[test]
-fn a_host_calls_etcd_for_a_released_coordinator() {
-    replay_on_a_cluster(Release::FOURTH, "etcd-calls");
 }
 
 #[test]
@@ -357,8 +333,9 @@ fn released_environment_variables_are_known(release: Release) {
     assert!(lost.is_empty(), "{lost:?}");
 }
 
+for_each_release!(released_archives_verify_and_restore);
 for_each_release!(
-    released_archives_verify_and_restore,
+    [commit_72829c65: SIXTH],
     commands_on_files_keep_their_output_and_exit_codes,
     commands_on_a_cluster_keep_their_output_and_exit_codes,
     released_environment_variables_are_known

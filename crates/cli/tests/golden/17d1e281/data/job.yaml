@@ -1,5 +1,0 @@
-stateDir: /srv/golden/job-state
-clusters:
-- name: prod
-  endpoints: [http://127.0.0.1:1]
-  archives: [{url: /srv/golden/plain}]
