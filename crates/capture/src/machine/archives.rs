@@ -71,7 +71,8 @@ impl Machine {
         };
         let found = self.archives.get_mut(archive).filter(is_candidate);
         if let Some(it) = found.filter(|_| is_continued && (is_in_run || is_in_journal)) {
-            (it.log.is_trusted, it.base.is_needed) = (true, false);
+            // The whole journal is written now, so no backlog holds up the next base backup.
+            (it.log.is_trusted, it.base.is_needed, it.log.backlog) = (true, false, None);
             self.actions.push_back(Action::Mark { archive });
         }
     }

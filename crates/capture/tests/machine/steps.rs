@@ -1094,6 +1094,27 @@ fn standby_with_matching_journal_continues_immediately() {
     }
 }
 
+#[test]
+fn base_backups_continue_after_a_comparison_that_overtakes_the_backlog() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    (6..9).for_each(|number| _ = scene.say(0, puts(number, &["a"])));
+    scene.tick(CaptureSettings::default().flush_interval);
+    let (end, backlog, base_age) = (Some(revision(7)), Some(revision(8)), Duration::ZERO);
+    scene.hear(Event::Opened {
+        archive: 0,
+        end,
+        has_hole: false,
+        is_marked: false,
+        backlog,
+        base_age,
+    });
+    scene.hear(Event::LogCompared { archive: 0, is_continued: true });
+    scene.hear(Event::Written { archive: 0, last: revision(8) });
+    assert!(scene.hear(Event::BaseRequested).contains(&Action::TakeSnapshot));
+}
+
 /// A revision that was committed long ago must not get its arrival time, even if the member answers
 /// every request.
 #[test]
