@@ -1,22 +1,11 @@
 //! Escapes keys and values for display on a terminal.
 
-use std::fmt::Write;
-
-/// Invisible characters that affect how text is displayed, such as direction marks and joiners.
-const INVISIBLE_CHARS: [std::ops::RangeInclusive<char>; 7] = [
-    '\u{ad}'..='\u{ad}',
-    '\u{61c}'..='\u{61c}',
-    '\u{180e}'..='\u{180e}',
-    '\u{200b}'..='\u{200f}',
-    '\u{2028}'..='\u{202e}',
-    '\u{2060}'..='\u{206f}',
-    '\u{feff}'..='\u{feff}',
-];
+use rekindle_protocol::escape::{escape, is_printable};
 
 /// Formats a key on one line. Each byte of an unprintable character becomes `\xNN`, and a backslash
 /// is doubled, so different keys never look the same.
 pub fn printable(bytes: &[u8]) -> String {
-    escape(bytes, |letter| letter != '\\' && is_visible(letter))
+    escape(bytes, |letter| letter != '\\' && is_printable(letter))
 }
 
 /// The key that [`printable`] formats as `text`. `None` if there is none, or if it is `text` itself.
@@ -40,7 +29,7 @@ pub fn unescape_key(text: &[u8]) -> Option<Vec<u8>> {
 
 /// Formats a multi-line value like [`printable`], but keeps newlines, tabs and backslashes.
 pub fn printable_text(bytes: &[u8]) -> String {
-    escape(bytes, |letter| matches!(letter, '\n' | '\t') || is_visible(letter))
+    escape(bytes, |letter| matches!(letter, '\n' | '\t') || is_printable(letter))
 }
 
 /// Replaces unprintable characters in JSON text with `\u` escapes, which preserves its meaning.
@@ -49,7 +38,7 @@ pub fn printable_json(json: &str) -> String {
     for letter in json.chars() {
         match letter {
             '\n' => text.push('\n'),
-            letter if is_visible(letter) => text.push(letter),
+            letter if is_printable(letter) => text.push(letter),
             letter => letter
                 .encode_utf16(&mut [0; 2])
                 .iter()
@@ -57,31 +46,6 @@ pub fn printable_json(json: &str) -> String {
         }
     }
     text
-}
-
-fn is_visible(letter: char) -> bool {
-    !letter.is_control() && !INVISIBLE_CHARS.iter().any(|unseen| unseen.contains(&letter))
-}
-
-fn escape(bytes: &[u8], stays: impl Fn(char) -> bool) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter {
-                letter if stays(letter) => text.push(letter),
-                '\\' => text.push_str("\\\\"),
-                letter => push_hex_escapes(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes()),
-            }
-        }
-        push_hex_escapes(&mut text, chunk.invalid());
-    }
-    text
-}
-
-fn push_hex_escapes(text: &mut String, bytes: &[u8]) {
-    for byte in bytes {
-        let _ = write!(text, "\\x{byte:02x}");
-    }
 }
 
 #[cfg(test)]

@@ -2,26 +2,10 @@
 
 use std::borrow::Cow;
 use std::error::Error;
-use std::fmt::{Display, Write};
+use std::fmt::Display;
 use std::io;
-use std::ops::RangeInclusive;
 
-/// Invisible characters that affect how text is displayed, such as direction marks and joiners.
-/// The pure crate `browse` has the same table, and a test in `ops` compares the two.
-const INVISIBLE_CHARS: [RangeInclusive<char>; 7] = [
-    '\u{ad}'..='\u{ad}',
-    '\u{61c}'..='\u{61c}',
-    '\u{180e}'..='\u{180e}',
-    '\u{200b}'..='\u{200f}',
-    '\u{2028}'..='\u{202e}',
-    '\u{2060}'..='\u{206f}',
-    '\u{feff}'..='\u{feff}',
-];
-
-/// Whether a terminal shows a character as itself.
-pub fn is_printable(letter: char) -> bool {
-    !letter.is_control() && !INVISIBLE_CHARS.iter().any(|range| range.contains(&letter))
-}
+pub use rekindle_protocol::escape::is_printable;
 
 /// Formats a name, a path or a reason on one line. Each byte of an unprintable character becomes
 /// `\xNN`. Escaping the result again does not change it.
@@ -38,17 +22,7 @@ fn escape(text: &str, stays: impl Fn(char) -> bool) -> Cow<'_, str> {
     if text.chars().all(&stays) {
         return Cow::Borrowed(text);
     }
-    let mut escaped = String::with_capacity(text.len());
-    for letter in text.chars() {
-        if stays(letter) {
-            escaped.push(letter);
-            continue;
-        }
-        for byte in letter.encode_utf8(&mut [0; 4]).bytes() {
-            let _ = write!(escaped, "\\x{byte:02x}");
-        }
-    }
-    Cow::Owned(escaped)
+    Cow::Owned(rekindle_protocol::escape::escape(text.as_bytes(), stays))
 }
 
 /// Removes the byte order mark that some editors write at the start of a file.

@@ -16,8 +16,7 @@ pub const ORIGINAL_CONFIG_VARIABLE: &str = "REKINDLE_ORIGINAL_CONFIG";
 /// Environment variable that sets the log level.
 pub const LEVEL_VARIABLE: &str = "REKINDLE_LOG_LEVEL";
 
-// Released binaries print and parse these markers, on other hosts and in stored job runs. They must
-// not be reworded.
+// Stored job runs have these markers, so they must not be reworded.
 /// Starts the text form of a failure.
 pub const ERROR_PREFIX: &str = "error: ";
 /// Starts the text form of a warning.
@@ -82,7 +81,7 @@ pub struct CommandFailure {
     pub message: String,
     /// Advice for the administrator.
     pub remedy: Option<String>,
-    /// The text of `remedy` in parts, for a parent process that adapts it. Older releases send none.
+    /// The text of `remedy` in parts, for a parent process that adapts it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remedy_parts: Vec<RemedyPart>,
     /// Whether the command is known to have had no effect.
@@ -117,9 +116,8 @@ pub enum Role {
     RunAgain,
     /// A way to continue that needs the flags that it names. A command that rejects one leaves it out.
     Alternative,
-    /// Text that is always shown. A role of a newer release is read as this one.
+    /// Text that is always shown.
     #[default]
-    #[serde(other)]
     Plain,
 }
 
@@ -183,7 +181,8 @@ impl Diagnostic {
 #[derive(Debug, Default)]
 pub struct Decoder {
     structured: Option<CommandFailure>,
-    /// The last failure in text form. Used only if there is no structured one.
+    /// The last failure in text form, as usage errors and commands over ssh print it. Used only if there
+    /// is no structured one.
     text: Option<CommandFailure>,
     /// Number of lines that followed the first line of `text`.
     continuation_lines: usize,
@@ -270,7 +269,7 @@ error: the same failure as text"#;
     }
 
     #[test]
-    fn the_text_of_a_released_binary_is_understood() {
+    fn the_text_form_of_a_failure_is_understood() {
         let stderr = "error: an earlier one\nwarning: slow\nerror: interrupted; nothing was changed\n\
                       detail\ntrying again may help\nwhat to do: wait\n";
         let (logged, failure) = decode(stderr);

@@ -6,6 +6,7 @@
 pub mod auto_recovery;
 pub mod capture;
 pub mod diagnostics;
+pub mod escape;
 pub mod exit;
 pub mod failure_kind;
 pub mod health;

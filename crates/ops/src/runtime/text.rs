@@ -77,14 +77,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_and_messages_escape_the_same_characters() {
-        let all: String = ('\0'..=char::MAX).collect();
-        let is_same =
-            rekindle_browse::printable_text(all.as_bytes()) == escape_controls_in_lines(&all);
-        assert!(is_same, "the tables of invisible characters in browse and os differ");
-    }
-
-    #[test]
     fn numbers_are_grouped() {
         for (number, want) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
             assert_eq!(group_digits(number), want);
