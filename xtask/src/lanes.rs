@@ -31,10 +31,7 @@ pub const LANES: &[Lane] = &[
         name: "soak",
         summary: "Repeatedly save and restore real clusters, killing rekindle at random times",
     },
-    Lane {
-        name: "fuzz",
-        summary: "Fuzz one or all decoders and update the totals in docs/internals/fuzzing.md",
-    },
+    Lane { name: "fuzz", summary: "Fuzz one or all decoders" },
     Lane {
         name: "planted",
         summary: "Plant bugs in a copy of the checkout, and check that the tests detect each one",

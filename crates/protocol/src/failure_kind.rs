@@ -68,6 +68,8 @@ pub enum FailureKind {
     UnfinishedRestore,
     /// ssh cannot connect to a host.
     HostUnreachable,
+    /// A host lacks Rekindle, or has a version with another protocol.
+    IncompatibleHost,
     /// No host has usable data, and there is no backup.
     NothingToRecover,
     /// etcd was recovered and needs no further repair, but an API server or a Node is not ready.

@@ -57,7 +57,7 @@ impl TestHost {
     }
 }
 
-/// A file that the released version wrote.
+/// A file that version 0.1 stored.
 pub(super) fn released(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/tests/golden/474910f").join(name)
 }

@@ -6,7 +6,7 @@
 use super::definition;
 use crate::commands::Command;
 use rekindle_ops::runtime::error::Failure;
-use rekindle_os::advice::{Advice, older_release};
+use rekindle_os::advice::Advice;
 use rekindle_os::command::Input;
 use rekindle_protocol::suggestion::Suggestion;
 
@@ -66,7 +66,6 @@ impl RejectedFlags {
         let rejected = self.list();
         let is_rejected = |flag: &str| rejected.iter().any(|other| other == flag);
         let kept = remedy.clone().without_alternatives(is_rejected);
-        let kept = older_release::without_flags(kept, is_rejected);
         let text = close_gaps(&kept.to_string());
         if text == remedy.to_string() {
             return failure;
@@ -91,29 +90,6 @@ fn close_gaps(text: &str) -> String {
 mod tests {
     use super::*;
     use rekindle_os::advice;
-
-    #[test]
-    fn advice_of_an_older_release_loses_the_clauses_with_rejected_flags() {
-        let recover = RejectedFlags { command: "recover", unusable: Some("--allow-live-peers") };
-        let reconfigure = RejectedFlags { command: "reconfigure", unusable: None };
-        let auth = "add --accept-auth-from point, or repair the archive";
-        let other = "run `rekindle restore --skip-space-check`; raise --quota-backend-bytes";
-        for (command, remedy, want) in [
-            (&recover, "free space. Try --skip-space-check; nothing is changed", "free space"),
-            (&recover, "free space. Try --allow-little-space", "free space"),
-            (&recover, "stop etcd; if not, add --allow-live-peers. Wait", "stop etcd. Wait"),
-            (&recover, "choose:\n  - Wait\n  - Add --skip-space-check", "choose:\n  - Wait"),
-            (&recover, "steps:\n  1. Add --skip-space-check", USE_RESTORE),
-            (&recover, auth, auth),
-            (&recover, other, other),
-            (&reconfigure, auth, "repair the archive"),
-            (&reconfigure, "use --to-revision 4", USE_RESTORE),
-        ] {
-            let failure =
-                command.remove_from(Failure::refused("").remedy(older_release::read(remedy)));
-            assert_eq!(failure.remedy_text(), want);
-        }
-    }
 
     #[test]
     fn a_remedy_that_is_one_rejected_alternative_leaves_no_gap() {

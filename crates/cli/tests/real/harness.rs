@@ -158,6 +158,11 @@ pub fn shift_clock(command: &mut Command, days: i64) {
     command.env("NO_FAKE_STAT", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
 }
 
+/// The flag with which a coordinator calls `on-host`.
+pub fn protocol() -> String {
+    format!("--protocol={}", rekindle_recovery::member::protocol::PROTOCOL)
+}
+
 /// A cluster's client URLs, as the value of `--endpoints`.
 pub fn endpoints(cluster: &Cluster) -> String {
     cluster.client_urls().join(",")

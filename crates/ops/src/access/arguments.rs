@@ -18,10 +18,8 @@ pub enum Audience {
     /// A person who pastes a suggested command. The arguments contain no secrets and no tuning,
     /// and their paths are absolute.
     Person,
-    /// A child process of this program.
+    /// A process that this program starts, on this host or another.
     Child,
-    /// Another host, which may run an older release. Flags keep their released names.
-    OtherHost,
 }
 
 /// A group of options that can be passed on to another command.
@@ -135,13 +133,9 @@ impl ToArgs for StorageOptions {
             store_prefix: _,
             role: _,
         } = self;
-        let ca_flag = match args.audience {
-            Audience::OtherHost => "--store-ca",
-            Audience::Person | Audience::Child => "--store-cacert",
-        };
         args.url("--endpoint-url", endpoint_url.as_deref())
             .optional("--region", region.as_ref())
-            .path(ca_flag, store_ca.as_ref())
+            .path("--store-cacert", store_ca.as_ref())
             .switch("--virtual-host-style", *virtual_host_style)
             .switch("--old-versions", *old_versions)
             .optional("--versions-before", *versions_before);
@@ -262,30 +256,29 @@ mod tests {
 
     #[test]
     fn options_survive_the_round_trip() {
-        let storage = "--endpoint-url http://s --region=-r --store-ca /ca --virtual-host-style \
+        let storage = "--endpoint-url http://s --region=-r --store-cacert /ca --virtual-host-style \
                        --versions-before 1h";
         let connect = "--endpoints e:1 --cacert /ca --cert /c --key /k --from-manifest=/m \
                        --insecure-skip-tls-verify=false";
         let keys = format!("--identity /a --identity /b --fingerprint {}", "ab".repeat(32));
-        for audience in [Audience::Person, Audience::Child, Audience::OtherHost] {
+        for audience in [Audience::Person, Audience::Child] {
             assert_round_trip::<StorageOptions>(audience, storage);
             assert_round_trip::<ConnectOptions>(audience, connect);
             assert_round_trip::<ConnectOptions>(audience, "--local-etcd=etcd.service");
             assert_round_trip::<PointOptions>(audience, "--to-time=-5m --timeline t");
             assert_round_trip::<ReadKeyOptions>(audience, &keys);
         }
-        for audience in [Audience::Child, Audience::OtherHost] {
-            assert_round_trip::<StorageOptions>(
-                audience,
-                "--bandwidth 5MiB --object-lock 3d --object-lock-mode governance --sse aws:kms \
+        let audience = Audience::Child;
+        assert_round_trip::<StorageOptions>(
+            audience,
+            "--bandwidth 5MiB --object-lock 3d --object-lock-mode governance --sse aws:kms \
                  --sse-kms-key-id k --storage-class c",
-            );
-            assert_round_trip::<ConnectOptions>(
-                audience,
-                "--dial-timeout 1s --command-timeout 2s --stall-timeout 3s --keepalive-time 4s \
+        );
+        assert_round_trip::<ConnectOptions>(
+            audience,
+            "--dial-timeout 1s --command-timeout 2s --stall-timeout 3s --keepalive-time 4s \
                  --keepalive-timeout 5s",
-            );
-        }
+        );
     }
 
     #[test]

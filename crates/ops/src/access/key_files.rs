@@ -14,11 +14,9 @@ use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
-use rustix::fs::MemfdFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -325,32 +323,6 @@ fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
     })
 }
 
-/// Copies a private key from a pipe into a file in memory, which child processes can read several
-/// times. `None` if `path` is not a pipe.
-pub fn copy_piped_key(path: &Path) -> Result<Option<KeyInMemory>, Failure> {
-    if !is_pipe(path) {
-        return Ok(None);
-    }
-    let text = read_secret(path)?;
-    let copy = || {
-        let mut file = File::from(rustix::fs::memfd_create("key", MemfdFlags::CLOEXEC)?);
-        file.set_permissions(PermissionsExt::from_mode(0o600))?;
-        file.write_all(text.as_bytes()).map(|()| KeyInMemory(file))
-    };
-    copy().map(Some).map_err(|error| Failure::io("copying the key from", path, &error))
-}
-
-/// A key file that is on no file system, and exists until this value is dropped.
-#[derive(Debug)]
-pub struct KeyInMemory(File);
-
-impl KeyInMemory {
-    /// The path at which this user's processes on this host can read the key.
-    pub fn path(&self) -> PathBuf {
-        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd()).into()
-    }
-}
-
 /// Whether a key file is a pipe, which can be read only once.
 pub fn is_pipe(path: &Path) -> bool {
     pipe_id(path).is_some()
@@ -484,19 +456,15 @@ mod tests {
     }
 
     #[test]
-    fn key_from_a_pipe_can_be_read_again_and_by_children() {
+    fn key_from_a_pipe_can_be_read_again() {
         let identity = Identity::generate();
         let (reader, mut writer) = std::io::pipe().unwrap();
         writer.write_all(identity.file_text().as_bytes()).unwrap();
         drop(writer);
-        let pipe = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
-        let copy = copy_piped_key(&pipe).unwrap().unwrap();
-        for path in [&pipe, &pipe, &copy.path(), &copy.path()] {
+        let pipe = PathBuf::from(format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&reader)));
+        for path in [&pipe, &pipe] {
             assert_eq!(read_identities(path).unwrap()[0].public(), identity.public());
         }
-        let child = std::process::Command::new("cat").arg(copy.path()).output().unwrap();
-        assert!(child.stdout == identity.file_text().as_bytes());
-        assert!(copy_piped_key(&copy.path()).unwrap().is_none());
     }
 
     #[test]

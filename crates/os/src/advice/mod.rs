@@ -1,7 +1,5 @@
 //! Advice for the administrator: text, and the commands that it suggests.
 
-pub mod older_release;
-
 use crate::command::ShellCommand;
 use rekindle_protocol::diagnostics::{RemedyPart, Role};
 use rekindle_protocol::suggestion::Suggestion;
@@ -42,8 +40,6 @@ enum Part {
     Mention(&'static str),
     /// Parts that a caller may leave out together.
     Group(Role, Advice),
-    /// Shows that the advice includes text from [`older_release::read`], which has no groups.
-    Unstructured,
 }
 
 /// A way to continue that needs the flags that it names. It includes the punctuation that joins it
@@ -101,7 +97,7 @@ impl Advice {
 
     /// Whether the advice has a flag, a suggestion or a [`mention`].
     pub fn needs_command_line(&self) -> bool {
-        self.leaves().into_iter().any(|part| !matches!(part, Part::Text(_) | Part::Unstructured))
+        self.leaves().into_iter().any(|part| !matches!(part, Part::Text(_)))
     }
 
     /// Replaces each suggestion.
@@ -260,7 +256,7 @@ impl Display for Advice {
         self.parts.iter().try_for_each(|part| match part {
             Part::Text(text) | Part::Flag(text) => f.write_str(text),
             Part::Command(suggestion) => write!(f, "`{}`", ShellCommand::from(suggestion)),
-            Part::Described(_) | Part::Unstructured => Ok(()),
+            Part::Described(_) => Ok(()),
             Part::Mention(subcommand) => write!(f, "`rekindle {subcommand}`"),
             Part::Group(_, group) => group.fmt(f),
         })

@@ -192,7 +192,7 @@ findings! {
     Quota: Urgent, "Database is near or over its quota";
     /// The newest raft snapshot is unusable, but etcd can replay the WAL.
     RaftSnapshot: Warning, "Raft snapshot is unusable";
-    /// The hosts run different versions of Rekindle.
+    /// Another member's host lacks Rekindle, or has a version that a recovery cannot use.
     RekindleVersions: Warning, "Rekindle versions differ";
     /// The member's data belongs to a member that was removed.
     Removed: Urgent, "Member was removed";

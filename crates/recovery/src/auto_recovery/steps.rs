@@ -420,8 +420,7 @@ impl AutoRecoveryHost<'_> {
     fn disk_summary(&self, found: &data_dir::MemberDataReport) -> DiskSummary {
         let facts = found.to_facts();
         let mut memberships = BTreeSet::from([self.host_names(&found.members)]);
-        memberships
-            .extend(found.alternatives.iter().flatten().map(|voters| self.host_names(voters)));
+        memberships.extend(found.alternatives.iter().map(|voters| self.host_names(voters)));
         if facts.pending_conf_changes > 0 {
             // The result of pending membership changes is unknown. This placeholder matches no
             // host, so an administrator must decide.
@@ -605,7 +604,7 @@ impl AutoRecoveryHost<'_> {
             evidence: Some(MemberEvidence::of_status(point.cluster, *revision)),
             ..Origin::of_backup(&format!("{place}@{timeline}:{revision}"), *revision)
         };
-        steps::stage(self.context, &self.local, &id, &from, Some(origin), initial_cluster, &options)
+        steps::stage(self.context, &self.local, &id, &from, origin, initial_cluster, &options)
     }
 
     fn restore(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<String, Failure> {

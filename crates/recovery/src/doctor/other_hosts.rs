@@ -5,6 +5,8 @@ use crate::advice::flags::PeerList;
 use crate::engine::probe_hosts;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
 use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::FailureKind;
+use rekindle_os::advice;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ const REMEDY: &str = "check that `ssh` is installed on this host. It must log in
  host without a prompt, and find `rekindle` in the PATH there. For other ssh settings, add --host, --ssh or \
     --remote-command to `recover`";
 
-/// Warns of each unusable host, and of other versions. Tests only a healthy cluster of several members.
+/// Warns of each unusable host. Tests only a healthy cluster of several members.
 pub(super) fn check_other_hosts(
     context: &Context,
     options: &DoctorOptions,
@@ -39,29 +41,26 @@ pub(super) fn check_other_hosts(
             "another member's host did not answer within {seconds} s, so a recovery may be unable to use it"
         ))];
     };
-    let findings = hosts.into_iter().filter_map(|(name, report)| {
-        let finding = match report {
-            Ok(report) => check_version(report.version())?,
-            Err(failure) => warning(format!(
+    let findings = hosts.into_iter().map(|(name, failure)| {
+        let finding = if failure.kind == FailureKind::IncompatibleHost {
+            let message = format!(
+                "a recovery from this host would be refused, because it needs Rekindle {} on every \
+                 host. Cause: {}",
+                env!("CARGO_PKG_VERSION"),
+                failure.message
+            );
+            let remedy = advice!(
+                "install the same version on every host. Until then, ",
+                failure.remedy.unwrap_or_default()
+            );
+            Finding::new(FindingKind::RekindleVersions, message, remedy)
+        } else {
+            warning(format!(
                 "cannot run Rekindle on that host over ssh. Cause: {}",
                 failure.message
-            )),
+            ))
         };
-        Some(Finding { member: Some(name), ..finding })
+        Finding { member: Some(name), ..finding }
     });
     findings.collect()
-}
-
-fn check_version(theirs: &str) -> Option<Finding> {
-    let ours = env!("CARGO_PKG_VERSION");
-    (theirs != ours).then(|| {
-        Finding::new(
-            FindingKind::RekindleVersions,
-            format!(
-                "the member's host runs Rekindle {theirs}, but this host runs {ours}. A recovery \
-                 uses only the checks and steps that both versions have"
-            ),
-            "install the newer version on every host, and restart the agents",
-        )
-    })
 }

@@ -1,4 +1,4 @@
-//! A backup that a cluster can be restored from, and the options with which the hosts restore it.
+//! A backup that a cluster can be restored from, and the options with which it is restored.
 
 use super::RecoverOptions;
 use super::goal::FROM_KEPT;
@@ -7,7 +7,7 @@ use crate::member::copies::{Origin, RestoredCopy};
 use crate::member::{BackupLabel, HostReport, ReplayReport, VoterSets, VotersAt};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::MemberEvidence;
-use rekindle_etcd::restore::{DEFAULT_BUMP, DEFAULT_QUOTA};
+use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_ops::restore::data_dir::quota::parse_setting;
 use rekindle_ops::restore::data_dir::{Original, RestoreOptions};
 use rekindle_ops::source::{Omissions, Source, WalFault};
@@ -15,7 +15,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// A restore source, with the options that make each host restore it.
+/// A restore source, with the options that restore it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backup {
     pub name: BackupLabel,
@@ -44,16 +44,13 @@ pub(crate) struct Backup {
     /// Later changes in the archive. `None` if there are too many to scan, or if the source is not
     /// an archive.
     pub later_changes: Vec<String>,
-    /// The compact revision that the change log has recorded for the restore point, if it is above
-    /// that of the base backup.
-    pub compact_revision: Option<i64>,
-    /// The options that select this backup. They have no source if `file` is sent to the hosts.
+    /// The options that select this backup. They have no source if there is a `file`.
     pub restore: RestoreOptions,
     /// The voters at the restore point, and at the archive's newest base backup.
     pub voters: Vec<VotersAt>,
     /// The original, if a copy is restored. Its members are then not among `voters`.
     pub original: Option<Original>,
-    /// A local file that must be sent to the other hosts.
+    /// The local file with the data, unless the source is an archive.
     pub file: Option<PathBuf>,
     /// The data directory that contains `file`, if the source is a data directory.
     pub directory: Option<SourceDataDir>,
@@ -165,24 +162,6 @@ impl Backup {
         restore.revisions.bump_revision = options.bump_revision;
         restore.revisions.mark_compacted = options.mark_compacted;
         restore.checks.quota_backend_bytes = options.quota_backend_bytes;
-        restore
-    }
-
-    /// The options for each host's restore. The recorded compaction applies only if all hosts support
-    /// it, because all hosts must end up with the same HashKV.
-    pub(super) fn host_options<'a>(
-        &self,
-        options: &RecoverOptions,
-        mut hosts: impl Iterator<Item = &'a HostReport> + Clone,
-    ) -> RestoreOptions {
-        let mut restore = self.restore_options(options);
-        restore.revisions.compact_revision =
-            self.compact_revision.filter(|_| hosts.clone().all(|host| host.features.compacts));
-        if options.bump_revision.is_none() {
-            // The hosts' defaults depend on their versions. The executor raises the amount if necessary.
-            restore.revisions.set_bump(DEFAULT_BUMP);
-        }
-        restore.copy &= hosts.all(|host| host.features.copies);
         restore
     }
 

@@ -51,8 +51,8 @@ pub(crate) struct Goal {
     pub is_recalled: bool,
     /// Whether that record says that the cluster served requests before the recovery.
     pub was_serving: bool,
-    /// Whether version 0.4 or earlier began this operation. By default, those bump only Kubernetes data.
-    pub is_from_older_release: bool,
+    /// Whether the stored record of this operation has the default of version 0.4: only Kubernetes data is bumped.
+    pub bumps_only_kubernetes: bool,
     /// Whether standard output is kept for a report, so that the text goes to standard error.
     pub prints_report: bool,
     /// Whether this is the restore of a rebuild. That has its own plan and result, and is never rolled back.

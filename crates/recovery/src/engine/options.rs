@@ -36,7 +36,7 @@ pub struct RecoverOptions {
     #[command(flatten)]
     pub lost: LostMemberOptions,
     /// Continue even if the cluster is serving requests, or may be. Its current data is moved aside
-    #[arg(long, alias = "although-it-serves")]
+    #[arg(long)]
     pub allow_healthy_cluster: bool,
     /// Restore a copy that will run beside the original cluster, for example in staging. Only the
     /// hosts that you name are changed, and none of them may belong to the original
@@ -60,7 +60,7 @@ pub struct RecoverOptions {
     #[arg(long, value_name = "BYTES", value_parser = rekindle_config::parse_bytes_or_zero)]
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for all members to become healthy
-    #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub ready_timeout: Duration,
     /// The interrupted recovery to resume or roll back.
     #[command(flatten)]
@@ -158,7 +158,7 @@ pub struct DataOptions {
     pub etcd: Option<PathBuf>,
     /// Continue if a WAL is corrupt, or has entries that only etcd can apply and there is no etcd
     /// binary. These entries are lost, and may include acknowledged writes
-    #[arg(long, alias = "allow-lost-log")]
+    #[arg(long)]
     pub allow_wal_loss: bool,
     /// Continue although writes are lost: restore a backup that lacks data, or a salvage whose keys are
     /// incomplete or uncertain, restore although a member's disk cannot be read, replace a member that
@@ -196,7 +196,7 @@ pub struct OfflineOptions {
 pub struct LostMemberOptions {
     /// Recover without this member (name, peer URL or ID). Its etcd must be stopped and must never
     /// start again. With --all-members, it is also removed from a cluster that has a quorum
-    #[arg(long = "exclude-member", alias = "without", value_name = "NAME", help_heading = "Hosts")]
+    #[arg(long = "exclude-member", value_name = "NAME", help_heading = "Hosts")]
     pub excluded: Vec<String>,
     /// Declare that the hosts of these members are permanently switched off, so that automatic
     /// recovery continues without them. This command then does not run a recovery itself
@@ -213,10 +213,10 @@ pub struct LostMemberOptions {
 pub struct InterruptedOptions {
     /// Resume the interrupted recovery with this ID. On the host that started it, no other flag is
     /// needed
-    #[arg(long = "resume", alias = "id", value_name = "ID")]
+    #[arg(long = "resume", value_name = "ID")]
     pub id: Option<String>,
     /// Roll back an interrupted or failed recovery. Give its ID with --resume
-    #[arg(long, alias = "undo", requires = "id")]
+    #[arg(long, requires = "id")]
     pub rollback: bool,
     /// The label of the backup, if an earlier run has chosen it.
     #[arg(skip)]

@@ -53,9 +53,9 @@ pub(crate) enum Target<'a> {
 
 /// A change on one host.
 #[derive(Clone, Debug)]
-pub(crate) enum HostChange<'a> {
-    /// A step of a cluster recovery, with the file that is its input.
-    Step(HostStep, Option<&'a Path>),
+pub(crate) enum HostChange {
+    /// A step of a cluster recovery.
+    Step(HostStep),
     /// Runs `replace` on the host, with these client URLs of the cluster.
     Replace(Vec<String>),
     /// Stops this host's etcd, and moves its data aside for a replacement.
@@ -143,14 +143,15 @@ pub(crate) trait World: Sync {
         &self,
         permit: &Permit,
         host: &Host,
-        change: HostChange<'_>,
+        change: HostChange,
     ) -> Result<Vec<u8>, Failure>;
     /// Builds the database of `restore` on this host, as the input of each host's step. Returns their
     /// standard outputs.
     fn build_on(
         &self,
         permit: &Permit,
-        steps: &[(&Host, HostStep)],
+        hosts: &[&Host],
+        step: &HostStep,
         restore: &RestoreOptions,
     ) -> Result<Vec<Vec<u8>>, Failure>;
     /// Whether a server accepts connections at one of these peer URLs.

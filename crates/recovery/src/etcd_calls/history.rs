@@ -14,7 +14,7 @@ const KEY_BYTES_MAX: usize = 512;
 /// Number of an archive's last revisions whose writes the cluster is asked for.
 const ARCHIVED_REVISIONS: i64 = 32;
 
-/// A write that identifies a history. Released binaries know only puts.
+/// A write that identifies a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Write {

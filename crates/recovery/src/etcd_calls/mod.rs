@@ -1,5 +1,5 @@
 //! The requests of a recovery to etcd. A member's host can make them for a coordinating host that
-//! cannot reach the cluster, so requests and replies are a released interface.
+//! cannot reach the cluster.
 
 mod history;
 mod membership;
@@ -31,8 +31,7 @@ pub(crate) enum Query {
     HashesAgree,
     /// Whether the cluster has another history than the one with these writes: `Flag`.
     Lacks(Vec<Write>),
-    /// How a copy at this revision, with these writes, relates to the cluster: `Relation`. A host with
-    /// version 0.2 rejects this query.
+    /// How a copy at this revision, with these writes, relates to the cluster: `Relation`.
     Compare(i64, Vec<Write>),
     /// The HashKV of the first endpoint at this revision: `Hash`.
     Hash(i64),

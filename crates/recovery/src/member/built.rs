@@ -1,6 +1,6 @@
 //! A database that the coordinating host builds once, while every member's host writes it to its disk.
 //!
-//! The input of `on-host stage --built` is two sequences of [frames](super::framing): the pages of the
+//! The input of `on-host stage` is two sequences of [frames](super::framing): the pages of the
 //! database, and a [`Trailer`]. The coordinator sends the trailer only after it has verified its source.
 
 use super::copies::Origin;
@@ -47,8 +47,6 @@ struct Trailer {
     digest: String,
     metas: Vec<u8>,
     token: String,
-    /// Only a host that reports [`super::HostReport::empty_start`] knows this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     member_token: Option<String>,
     note: RestoreNote,
 }
@@ -131,7 +129,7 @@ pub(super) fn stage(
     local: &LocalMember,
     id: &str,
     from: Option<&str>,
-    origin: Option<Origin>,
+    origin: Origin,
     initial_cluster: &str,
     input: impl Read,
 ) -> Result<StagedSummary, Failure> {

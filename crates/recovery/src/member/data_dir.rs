@@ -145,9 +145,8 @@ pub struct MemberDataReport {
     pub(crate) member: u64,
     pub(crate) changes: usize,
     pub(crate) first: u64,
-    /// Whether the WAL begins with a restore. Older releases do not report it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) restored: Option<bool>,
+    /// Whether the WAL begins with a restore.
+    pub(crate) restored: bool,
     pub(crate) prints: BTreeMap<u64, u32>,
     pub(crate) last_term: u64,
     pub(crate) last_index: u64,
@@ -159,21 +158,16 @@ pub struct MemberDataReport {
     pub(crate) sound: bool,
     /// The voters according to the member's database and WAL.
     pub members: Vec<Voter>,
-    /// Other sets of voters that are consistent with the database and the WAL. `None` from an older
-    /// binary, whose `members` can lack promoted learners.
-    #[serde(default)]
-    pub alternatives: Option<Vec<Vec<Voter>>>,
-    /// The members that do not vote. An older binary reports none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// Other sets of voters that are consistent with the database and the WAL.
+    pub alternatives: Vec<Vec<Voter>>,
+    /// The members that do not vote.
     pub learners: Vec<Voter>,
     /// Keys changed after the requested revision.
     pub newer: Option<NewerKeyCounts>,
     /// What the host achieves without etcd on the entries that the database lacks. `None` if there
-    /// are none, or from an older binary, which cannot replay them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// are none, or if the data is corrupt.
     pub replay: Option<ReplayReport>,
     /// Whether the member has keys of the v2 API.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_v2_keys: bool,
 }
 
@@ -258,7 +252,7 @@ impl MemberDataReport {
             is_intact: self.sound,
             fingerprints: self.prints.clone(),
             first_index: self.first,
-            is_restored: self.restored == Some(true),
+            is_restored: self.restored,
         }
     }
 }
@@ -386,7 +380,7 @@ fn inspect_source(source: Source, since: Option<Revision>) -> Result<Inspection,
         member: metadata.member.0,
         changes: roster.pending_changes,
         first: log.state.first_entry.unwrap_or_default().0,
-        restored: Some(log.state.is_restored()),
+        restored: log.state.is_restored(),
         prints: log.state.fingerprints().map(|(index, print)| (index.0, print)).collect(),
         last_term: term.0,
         last_index: index.0,
@@ -395,7 +389,7 @@ fn inspect_source(source: Source, since: Option<Revision>) -> Result<Inspection,
         revision: revision.get(),
         sound: fault.is_none(),
         members,
-        alternatives: Some(alternatives),
+        alternatives,
         learners,
         newer,
         replay: if fault.is_none() { ReplayReport::of(&source)? } else { None },
@@ -412,7 +406,7 @@ fn corrupt(kind: FailureKind, message: impl Into<String>) -> Failure {
 pub(crate) fn is_only_member(place: &Place) -> bool {
     let wal = place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
     facts(&place.data_dir, wal, None).is_ok_and(|(data, _)| {
-        let mut sets = std::iter::once(&data.members).chain(data.alternatives.iter().flatten());
+        let mut sets = std::iter::once(&data.members).chain(&data.alternatives);
         data.learners.is_empty() && sets.all(|voters| voters.len() <= 1)
     })
 }

@@ -1,10 +1,13 @@
-//! Why a host reports no intact data, and how hosts of all releases send that.
+//! Why a host reports no intact data.
 
-use rekindle_ops::runtime::error::FailureKind;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use super::{LocalMember, data_dir};
+use rekindle_ops::runtime::error::{Failure, FailureKind};
+use rekindle_protocol::exit::Code;
+use serde::{Deserialize, Serialize};
 
 /// The reason why a member's data is not known to be intact.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct DataFault {
     pub message: String,
     pub kind: FailureKind,
@@ -14,53 +17,17 @@ pub(crate) struct DataFault {
     pub corrupt_wal_index: Option<u64>,
 }
 
-/// The fields of a fault in a host's report. The first release has only `fault`.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Fields {
-    fault: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fault_kind: Option<FailureKind>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    corrupt_wal_index: Option<u64>,
-    is_unreadable: bool,
-}
-
-#[expect(clippy::ref_option, reason = "serde requires this signature")]
-pub(super) fn serialize<S: Serializer>(
-    fault: &Option<DataFault>,
-    to: S,
-) -> Result<S::Ok, S::Error> {
-    let fields = fault.as_ref().map(|fault| Fields {
-        fault: Some(fault.message.clone()),
-        fault_kind: Some(fault.kind),
-        corrupt_wal_index: fault.corrupt_wal_index,
-        is_unreadable: fault.is_unreadable,
-    });
-    fields.unwrap_or_default().serialize(to)
-}
-
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-    from: D,
-) -> Result<Option<DataFault>, D::Error> {
-    let Fields { fault, fault_kind, corrupt_wal_index, is_unreadable } = Fields::deserialize(from)?;
-    Ok(fault.map(|message| DataFault {
-        kind: fault_kind.unwrap_or_else(|| kind_from_wording(&message)),
-        message,
-        is_unreadable,
-        corrupt_wal_index,
-    }))
-}
-
-/// The kind of a fault that a release without `faultKind` reports.
-fn kind_from_wording(message: &str) -> FailureKind {
-    const DATABASE_PHRASES: [&str; 3] =
-        ["the database is corrupt", " at offset ", "in database bucket"];
-    if message.contains("the WAL ") {
-        FailureKind::CorruptWal
-    } else if DATABASE_PHRASES.iter().any(|phrase| message.contains(phrase)) {
-        FailureKind::CorruptDatabase
-    } else {
-        FailureKind::Unknown
-    }
+/// Tells data that is corrupt or missing from a disk that cannot be read.
+pub(super) fn classify_fault(local: &LocalMember, failure: Failure, has_data: bool) -> DataFault {
+    let data_dir = &local.paths.data_dir;
+    let is_unreadable = match failure.code {
+        _ if has_data => false,
+        Code::Failed | Code::Transient => true,
+        Code::NotFound => data_dir::is_mount_missing(data_dir),
+        _ => false,
+    };
+    let is_missing = failure.code == Code::NotFound && !is_unreadable && !data_dir.exists();
+    let message =
+        if is_missing { "the data directory does not exist".to_owned() } else { failure.message };
+    DataFault { message, kind: failure.kind, is_unreadable, corrupt_wal_index: None }
 }

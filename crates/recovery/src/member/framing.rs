@@ -1,9 +1,8 @@
 //! Lets a step's output survive ssh. A login script may print text around it, and a host that loses
 //! power closes no connection.
 //!
-//! A coordinator asks for framing with `on-host --framed`, if the host's report offers it. The host
-//! then prints [`HEARTBEAT`] to standard error, and sends a database as [`MAGIC`] followed by frames.
-//! A slow `look` step prints heartbeats in any case.
+//! A host that a coordinator calls prints [`HEARTBEAT`] to standard error. It sends a database as [`MAGIC`]
+//! followed by frames.
 //! A frame is a big-endian 32-bit length and that many bytes. An empty frame ends the data.
 
 use serde::de::DeserializeOwned;

@@ -8,7 +8,7 @@ use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::source::Source;
 use serde::{Deserialize, Serialize};
 
-/// A question about a copy. Requests and replies are a released interface.
+/// A question about a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum HistoryRequest {

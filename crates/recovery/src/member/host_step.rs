@@ -7,14 +7,12 @@ use super::report::{Depth, InspectOptions, inspect_host, query_availability};
 use super::steps::{self, FenceFacts, StateAfterUndo};
 use super::{LocalMember, MemberOptions, salvage, step_lock};
 use crate::{etcd_calls, host};
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand, value_parser};
+use clap::Subcommand;
 use rekindle_config::parse_duration;
 use rekindle_etcd::Revision;
 use rekindle_ops::access::arguments::{Arguments, Audience, ToArgs};
 use rekindle_ops::access::cluster;
-use rekindle_ops::restore::data_dir::{
-    RestoreOptions, RevisionOptions, SafetyCheckOptions, check_source,
-};
+use rekindle_ops::restore::data_dir::RestoreOptions;
 use rekindle_ops::restore::journal::Journals;
 use rekindle_ops::runtime::context::{Context, PartOf};
 use rekindle_ops::runtime::error::Failure;
@@ -22,15 +20,10 @@ use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::ffi::OsString;
 use std::io::{Read, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-/// The source argument that stands for the received database.
-pub(crate) const RECEIVED_SOURCE: &str = "-";
-/// The steps that are sent only to a host whose report lists them.
-pub(super) const OPTIONAL_STEPS: [&str; 4] = ["echo", "restart-kubelet", "readyz", "last-exit"];
 /// Default timeout for the etcd process to appear after a start.
 const DEFAULT_START_TIMEOUT: &str = "60s";
 
@@ -68,14 +61,14 @@ pub enum HostStep {
         #[arg(long)]
         request: String,
     },
-    /// Print a part of the history of the member's data as JSON. Older releases do not know this step.
+    /// Print a part of the history of the member's data as JSON
     History {
         #[arg(long)]
         id: String,
         /// Read the restored data instead of the old data
         #[arg(long)]
         restored: bool,
-        /// Read this copy, which a recovery has kept. Older releases do not know this flag.
+        /// Read this copy, which a recovery has kept
         #[arg(long, conflicts_with = "restored")]
         kept: Option<PathBuf>,
         /// The request, as JSON
@@ -88,47 +81,48 @@ pub enum HostStep {
     Fence {
         #[arg(long)]
         id: String,
-        /// The backup that the user chose. Older releases do not know this flag.
+        /// The backup that the user chose
         #[arg(long)]
         chosen: Option<String>,
-        /// The argument that selects that backup in its history. Older releases do not know this flag.
+        /// The argument that selects that backup in its history
         #[arg(long, requires = "chosen")]
         point: Option<String>,
-        /// The members that the recovery stops, as in --initial-cluster. Older releases do not know this flag.
+        /// The members that the recovery stops, as in --initial-cluster
         #[arg(long)]
         participants: Option<String>,
-        /// Use the data that was staged beside etcd, and print the state of the old data as JSON. Older
-        /// releases do not know this flag.
+        /// Use the data that was staged beside etcd, and print the state of the old data as JSON
         #[arg(long, requires = "chosen")]
         prepared: bool,
-        /// The member serves requests, so a rollback waits for it. Older releases do not know this flag.
+        /// The member serves requests, so a rollback waits for it
         #[arg(long)]
         serving: bool,
     },
-    /// Check that this host can open the backup
-    Read {
-        #[command(flatten)]
-        restore: StepRestore,
-    },
-    /// Check that a restore of the member's data would fit the quota. Older releases do not know this step.
+    /// Check that a restore of the member's data would fit the quota
     Measure {
         #[arg(long)]
         id: String,
-        #[command(flatten)]
-        restore: StepRestore,
+        /// The restore keeps only the current version of each key
+        #[arg(long)]
+        compact: bool,
+        /// The revision bump, unless it is the default
+        #[arg(long)]
+        bump_revision: Option<u64>,
+        /// The quota, unless etcd's settings have one
+        #[arg(long)]
+        quota_backend_bytes: Option<u64>,
     },
     /// Write the member's old database to standard output, as a snapshot
     Send {
         #[arg(long)]
         id: String,
-        /// Send this copy, which a recovery has kept. Older releases do not know this flag.
+        /// Send this copy, which a recovery has kept
         #[arg(long)]
         kept: Option<PathBuf>,
         /// etcd binary for the entries of the WAL that Rekindle cannot apply itself
         #[arg(long)]
         etcd: Option<PathBuf>,
         /// Timeout for applying the write-ahead log (WAL) entries to the database
-        #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         ready_timeout: Duration,
     },
     /// Salvage the member's corrupt data, and write the result to standard output, as a snapshot
@@ -139,12 +133,7 @@ pub enum HostStep {
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Read a database from standard input, and keep it for the `stage` step
-    Receive {
-        #[arg(long)]
-        id: String,
-    },
-    /// Restore into a staging directory next to the fenced data directory
+    /// Read a restored database from standard input into a staging directory
     Stage {
         #[arg(long)]
         id: String,
@@ -154,10 +143,12 @@ pub enum HostStep {
         from: String,
         #[arg(long)]
         initial_cluster: String,
-        #[command(flatten)]
-        options: StageOptions,
-        #[command(flatten)]
-        restore: StepRestore,
+        /// The source of the data, as JSON. The staged data is kept until `on-host discard` gives it up
+        #[arg(long)]
+        origin: String,
+        /// etcd is still running, so leave disk space and disk time for it
+        #[arg(long)]
+        beside_etcd: bool,
     },
     /// Move the restored data into place and start etcd
     Open {
@@ -166,13 +157,13 @@ pub enum HostStep {
         #[arg(long)]
         initial_cluster: String,
         /// Timeout for the etcd process to start
-        #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         ready_timeout: Duration,
     },
     /// Start etcd with its existing data, if that data is intact
     Start {
         /// Timeout for the etcd process to start
-        #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         ready_timeout: Duration,
     },
     /// Restart the control-plane components that were stopped together with etcd
@@ -188,7 +179,7 @@ pub enum HostStep {
         #[arg(long, value_enum, default_value_t)]
         then: StateAfterUndo,
     },
-    /// Give up a copy whose source can be read. Older releases do not know this step.
+    /// Give up a copy whose source can be read
     Discard {
         /// The directory of the copy
         #[arg(long)]
@@ -196,7 +187,7 @@ pub enum HostStep {
     },
     /// Copy framed data from standard input to standard output, to test the connection
     Echo,
-    /// Answer the request of a rebuild on standard input. Older releases do not know this step.
+    /// Answer the request of a rebuild on standard input
     Rebuild,
     /// Restart the kubelet, and print as JSON whether this host has one that runs
     RestartKubelet,
@@ -213,7 +204,7 @@ pub enum HostStep {
 impl HostStep {
     /// The name of the subcommand.
     pub(crate) fn name(&self) -> String {
-        let args = self.to_args(Audience::OtherHost);
+        let args = self.to_args(Audience::Child);
         args.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
@@ -221,8 +212,7 @@ impl HostStep {
     fn holds_lock(&self) -> bool {
         // A transfer changes no member, and blocks for good if its coordinator loses power.
         let is_transfer =
-            matches!(self, Self::Send { .. } | Self::Salvage { .. } | Self::Receive { .. })
-                || matches!(self, Self::Stage { options, .. } if options.built);
+            matches!(self, Self::Send { .. } | Self::Salvage { .. } | Self::Stage { .. });
         !is_transfer && !matches!(self, Self::Echo | Self::LastExit | Self::Readyz { .. })
     }
 
@@ -235,21 +225,6 @@ impl HostStep {
     }
 }
 
-/// The flags of `on-host stage` that older releases do not know.
-#[derive(Clone, Debug, Default, Args)]
-pub struct StageOptions {
-    /// Read the finished database from standard input, instead of restoring one
-    #[arg(long)]
-    pub built: bool,
-    /// etcd is still running, so leave disk space and disk time for it
-    #[arg(long, requires = "built")]
-    pub beside_etcd: bool,
-    /// The source of the data, as JSON. The staged data is then kept until `on-host discard` gives it up
-    #[arg(long)]
-    pub origin: Option<String>,
-}
-
-/// The flags keep their released names for every audience.
 impl ToArgs for HostStep {
     fn write_args(&self, args: &mut Arguments) {
         match self {
@@ -278,34 +253,35 @@ impl ToArgs for HostStep {
                 .optional("--participants", participants.as_ref())
                 .switch("--prepared", *prepared)
                 .switch("--serving", *serving),
-            Self::Read { restore } => args.arg("read").group(restore),
-            Self::Measure { id, restore } => args.arg("measure").flag("--id", id).group(restore),
+            Self::Measure { id, compact, bump_revision, quota_backend_bytes } => args
+                .arg("measure")
+                .flag("--id", id)
+                .switch("--compact", *compact)
+                .optional("--bump-revision", *bump_revision)
+                .optional("--quota-backend-bytes", *quota_backend_bytes),
             Self::Send { id, kept, etcd, ready_timeout } => args
                 .arg("send")
                 .flag("--id", id)
                 .path("--kept", kept.as_ref())
                 .path("--etcd", etcd.as_ref())
-                .duration("--serves-within", etcd.as_ref().map(|_| *ready_timeout)),
+                .duration("--ready-timeout", etcd.as_ref().map(|_| *ready_timeout)),
             Self::Salvage { id, accept_loss } => {
                 args.arg("salvage").flag("--id", id).switch("--accept-loss", *accept_loss)
             }
-            Self::Receive { id } => args.arg("receive").flag("--id", id),
-            Self::Stage { id, from, initial_cluster, options, restore } => args
+            Self::Stage { id, from, initial_cluster, origin, beside_etcd } => args
                 .arg("stage")
                 .flag("--id", id)
                 .flag("--from", from)
                 .flag("--initial-cluster", initial_cluster)
-                .switch("--built", options.built)
-                .switch("--beside-etcd", options.beside_etcd)
-                .optional("--origin", options.origin.as_ref())
-                .group(restore),
+                .flag("--origin", origin)
+                .switch("--beside-etcd", *beside_etcd),
             Self::Open { id, initial_cluster, ready_timeout } => args
                 .arg("open")
                 .flag("--id", id)
                 .flag("--initial-cluster", initial_cluster)
-                .duration("--serves-within", Some(*ready_timeout)),
+                .duration("--ready-timeout", Some(*ready_timeout)),
             Self::Start { ready_timeout } => {
-                args.arg("start").duration("--serves-within", Some(*ready_timeout))
+                args.arg("start").duration("--ready-timeout", Some(*ready_timeout))
             }
             Self::Finish { id } => args.arg("finish").flag("--id", id),
             Self::Undo { id, then } => {
@@ -323,104 +299,6 @@ impl ToArgs for HostStep {
     }
 }
 
-/// What a host restores. A step receives it after `--`, as the arguments of `rekindle restore`.
-/// Without a source, the received database is restored.
-#[derive(Clone, Debug)]
-pub struct StepRestore(pub Box<RestoreOptions>);
-
-impl StepRestore {
-    const ARGUMENT: &str = "restore";
-}
-
-impl ToArgs for StepRestore {
-    fn write_args(&self, args: &mut Arguments) {
-        let RestoreOptions {
-            accept_auth_from,
-            source,
-            point,
-            skip_hash_check,
-            keys,
-            store,
-            revisions,
-            checks,
-            copy,
-            // The host sets these for its own member, or a recovery keeps their defaults.
-            spool: _,
-            target: _,
-            source_wal_dir: _,
-            loss: _,
-            dry_run: _,
-            yes: _,
-            rollback: _,
-            resume: _,
-            leases: _,
-            root_password_hash: _,
-        } = &*self.0;
-        let RevisionOptions {
-            highest_revision,
-            compact,
-            compact_revision,
-            bump_revision,
-            mark_compacted,
-        } = revisions;
-        let SafetyCheckOptions { quota_backend_bytes, allow_live_peers, skip_space_check: _ } =
-            checks;
-        args.arg("--")
-            .arg(source.as_deref().unwrap_or(Path::new(RECEIVED_SOURCE)))
-            .group(point)
-            .group(accept_auth_from)
-            .switch("--skip-hash-check", *skip_hash_check)
-            .group(keys)
-            .group(store)
-            .switch("--compact", *compact)
-            .optional("--quota-backend-bytes", *quota_backend_bytes)
-            .optional("--compact-revision", *compact_revision)
-            .optional("--bump-revision", *bump_revision)
-            .switch("--mark-compacted", *mark_compacted)
-            .optional("--highest-revision", *highest_revision)
-            .switch("--allow-live-peers", *allow_live_peers)
-            .switch("--copy", *copy);
-    }
-}
-
-impl Args for StepRestore {
-    fn augment_args(command: Command) -> Command {
-        command.arg(
-            Arg::new(Self::ARGUMENT)
-                .help("Source and flags for `rekindle restore`")
-                .value_name("RESTORE")
-                .value_parser(value_parser!(OsString))
-                .num_args(1..)
-                .action(ArgAction::Append)
-                .last(true)
-                .allow_hyphen_values(true),
-        )
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        Self::augment_args(command)
-    }
-}
-
-impl FromArgMatches for StepRestore {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        // A released coordinator sends no arguments when it resumes a recovery.
-        let Some(arguments) = matches.get_many::<OsString>(Self::ARGUMENT) else {
-            return Ok(Self(Box::default()));
-        };
-        let restore = Command::new("rekindle restore").no_binary_name(true);
-        let matches = RestoreOptions::augment_args(restore).try_get_matches_from(arguments)?;
-        let mut options = RestoreOptions::from_arg_matches(&matches)?;
-        options.source.take_if(|source| source == Path::new(RECEIVED_SOURCE));
-        Ok(Self(Box::new(options)))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = Self::from_arg_matches(matches)?;
-        Ok(())
-    }
-}
-
 /// Executes a step on this host, and prints its reply as one line of JSON. `input` and `output`
 /// carry only a database.
 ///
@@ -431,7 +309,6 @@ pub fn run_step(
     member: &MemberOptions,
     connect: &ConnectOptions,
     step: &HostStep,
-    is_framed: bool,
     input: impl Read,
     output: impl Write,
 ) -> Result<(), Failure> {
@@ -488,33 +365,30 @@ pub fn run_step(
                 None => Ok(()),
             }
         }
-        HostStep::Read { restore } => {
-            check_source(context, &steps::with_host_defaults(&local, &restore.0))
+        HostStep::Measure { id, compact, bump_revision, quota_backend_bytes } => {
+            let mut options = RestoreOptions::default();
+            options.revisions.compact = *compact;
+            bump_revision.inspect(|amount| options.revisions.set_bump(*amount));
+            options.checks.quota_backend_bytes = *quota_backend_bytes;
+            steps::check_quota(context, &local, id, &options)
         }
-        HostStep::Measure { id, restore } => steps::check_quota(context, &local, id, &restore.0),
         HostStep::Send { kept: Some(path), .. } => {
             let copy = Marked::at(&local.paths, path)?;
-            write_data(&local, is_framed, output, |output| steps::send_copy(&copy, output))
+            write_data(&local, output, |output| steps::send_copy(&copy, output))
         }
         HostStep::Send { id, kept: None, etcd, ready_timeout } => {
-            write_data(&local, is_framed, output, |output| {
+            write_data(&local, output, |output| {
                 steps::send(context, &local, id, etcd.as_deref(), *ready_timeout, output)
             })
         }
-        HostStep::Salvage { id, accept_loss } => write_data(&local, is_framed, output, |output| {
+        HostStep::Salvage { id, accept_loss } => write_data(&local, output, |output| {
             salvage::send(context, &local, id, *accept_loss, output)
         }),
-        HostStep::Receive { id } => steps::receive(&local, id, input),
-        HostStep::Stage { id, from, initial_cluster, options, restore } => {
-            let origin = options.origin.as_deref().map(|json| parse_flag("--origin", json));
-            let origin = origin.transpose()?;
-            let summary = if options.built {
-                let from = (!options.beside_etcd).then_some(&**from);
-                built::stage(context, &local, id, from, origin, initial_cluster, input)
-            } else {
-                steps::stage(context, &local, id, from, origin, initial_cluster, &restore.0)
-            };
-            print_reply(context, &summary?)
+        HostStep::Stage { id, from, initial_cluster, origin, beside_etcd } => {
+            let (from, origin) =
+                ((!beside_etcd).then_some(&**from), parse_flag("--origin", origin)?);
+            let summary = built::stage(context, &local, id, from, origin, initial_cluster, input)?;
+            print_reply(context, &summary)
         }
         HostStep::Open { id, initial_cluster, ready_timeout } => {
             steps::activate(&local, id, initial_cluster, *ready_timeout)?;
@@ -550,16 +424,12 @@ fn parse_flag<T: DeserializeOwned>(flag: &str, json: &str) -> Result<T, Failure>
     serde_json::from_str(json).map_err(|error| Failure::usage(format!("invalid {flag}: {error}")))
 }
 
-/// Lets `write` write a database to `output`, in frames if the coordinator asked for them.
+/// Lets `write` write a database to `output`, in frames.
 fn write_data(
     local: &LocalMember,
-    is_framed: bool,
-    mut output: impl Write,
+    output: impl Write,
     write: impl FnOnce(&mut dyn Write) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    if !is_framed {
-        return write(&mut output);
-    }
     let failed = |error| Failure::io("sending", &local.paths.data_dir, &error);
     let mut frames = FrameWriter::start(output).map_err(failed)?;
     write(&mut frames)?;

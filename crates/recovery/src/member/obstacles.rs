@@ -11,6 +11,7 @@ use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::diagnostics::RemedyPart;
 use rekindle_protocol::suggestion::Suggestion;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
@@ -38,24 +39,22 @@ pub struct Obstacle {
     /// The condition.
     pub message: String,
     /// The action that removes the condition.
-    pub remedy: String,
+    pub remedy: Vec<RemedyPart>,
     /// Whether etcd certainly could not be restarted.
     pub is_blocking: bool,
     /// Whether the condition matters only if the member's data is moved aside, and not if etcd is
     /// merely started.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_only_for_moves: bool,
-    /// The commands of `remedy`. Older releases report none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The commands of `remedy`.
     pub suggestions: Vec<Suggestion>,
 }
 
 impl Obstacle {
-    pub(super) fn new(message: String, remedy: &Advice, is_blocking: bool) -> Self {
+    pub(crate) fn new(message: String, remedy: &Advice, is_blocking: bool) -> Self {
         let suggestions = remedy.suggestions().cloned().collect();
         Self {
             message,
-            remedy: remedy.to_string(),
+            remedy: remedy.to_remedy_parts(),
             is_blocking,
             is_only_for_moves: false,
             suggestions,
@@ -64,8 +63,13 @@ impl Obstacle {
 
     /// The obstacle as a line of a plan.
     pub(crate) fn warning(&self) -> String {
-        let separator = if self.remedy.is_empty() { "" } else { "\n    " };
-        format!("  warning: {}{separator}{}\n", self.message, self.remedy)
+        let remedy = self.advice().to_string();
+        let separator = if remedy.is_empty() { "" } else { "\n    " };
+        format!("  warning: {}{separator}{remedy}\n", self.message)
+    }
+
+    fn advice(&self) -> Advice {
+        Advice::from_remedy_parts(self.remedy.clone()).describing(self.suggestions.clone())
     }
 
     /// Refuses if one of the obstacles is blocking.
@@ -75,10 +79,7 @@ impl Obstacle {
         let Some(blocking) = obstacles.into_iter().find(|obstacle| obstacle.is_blocking) else {
             return Ok(());
         };
-        // A host's report has the remedy only as text, in every release.
-        let remedy = advice::older_release::read(&blocking.remedy);
-        let remedy = remedy.describing(blocking.suggestions.clone());
-        Err(Failure::refused(&*blocking.message).remedy(remedy))
+        Err(Failure::refused(&*blocking.message).remedy(blocking.advice()))
     }
 }
 

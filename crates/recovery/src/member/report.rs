@@ -3,14 +3,13 @@
 use super::addresses::OldAddress;
 use super::copies::{self, RestoredCopy};
 use super::data_dir::{self, DataDirState, MemberDataReport};
-use super::fault::DataFault;
-use super::features::Features;
+use super::fault::{DataFault, classify_fault};
 use super::rebuild::RebuildRecord;
 use super::record::Record;
 use super::steps::{data_paths, holder_id};
 use super::{
     Availability, BackupLabel, InstalledEtcd, LocalMember, Obstacle, REPLACE_FENCE_PREFIX,
-    Rejection, RestoredData, evidence,
+    Rejection, RestoredData, StagedSummary, evidence,
 };
 use crate::etcd_calls::{Proof, Write};
 use crate::health::{ObservedCluster, ObservedMember, observe, with_diagnosis};
@@ -18,7 +17,6 @@ use crate::host::{ServiceManager, StartSettings, api_server_manifest};
 use crate::plan::members::share_url;
 use rekindle_archive::points::MemberEvidence;
 use rekindle_client::is_starting;
-use rekindle_config::static_pod::HELD_DIR;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_etcd::Revision;
 use rekindle_ops::access::cluster::connect;
@@ -26,7 +24,6 @@ use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_os::exec::find_in_path;
-use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::EmptyStart;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -44,8 +41,7 @@ pub struct HostReport {
     pub name: String,
     /// The member's peer URLs.
     pub peer_urls: Vec<String>,
-    /// The member's advertised client URLs, if its flags are known. An older binary reports none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The member's advertised client URLs, if its flags are known.
     pub client_urls: Vec<String>,
     /// The member's data directory.
     pub data_dir: PathBuf,
@@ -54,19 +50,17 @@ pub struct HostReport {
     /// Description of how etcd is started on the host.
     pub starts: String,
     /// Whether etcd is running.
-    #[serde(rename = "runs")]
     pub is_running: bool,
     /// Whether etcd was running when this recovery stopped it. `None` if this recovery has not
     /// changed the host.
-    #[serde(rename = "ran")]
     pub was_running: Option<bool>,
     /// The cluster's availability from this host. `None` if etcd is not running.
-    #[serde(rename = "asked")]
     pub availability: Option<Availability>,
     /// Label of the source that this recovery has already restored on the host.
     pub restored_from: Option<String>,
+    /// The summary of the data that this recovery has restored on the host.
+    pub(crate) summary: Option<StagedSummary>,
     /// Whether the restored data has been moved into place.
-    #[serde(rename = "opened")]
     pub is_activated: bool,
     /// ID of another operation's fence on this host.
     pub fenced_by: Option<String>,
@@ -77,24 +71,16 @@ pub struct HostReport {
     /// An etcd binary on the host that can apply entries that are only in the WAL.
     pub etcd: Option<PathBuf>,
     /// Why the member's data is unreadable or corrupt.
-    #[serde(flatten, with = "super::fault")]
     pub(crate) fault: Option<DataFault>,
     /// Why the host cannot be recovered as configured: etcd's own settings name another member or
     /// data directory.
-    #[serde(rename = "unfit")]
     pub settings_mismatch: Option<String>,
-    #[serde(flatten)]
-    pub(crate) features: Features,
-    /// The ID of the restored cluster, once its data is in place. Older releases report none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The ID of the restored cluster, once its data is in place.
     pub restored_cluster: Option<u64>,
-    /// What the member's data shows about its history, even if it is in use or corrupt. Older
-    /// releases report none: use [`Self::evidence`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// What the member's data shows about its history, even if it is in use or corrupt. Use [`Self::evidence`].
     pub(crate) evidence: Option<MemberEvidence>,
     /// Whether the host's journal has writes that an archive lacks, or that cannot be compared with
     /// an unreachable archive. Such a host accepts `on-host deliver`.
-    #[serde(default)]
     pub has_journal: bool,
     /// Whether the member's data lists it at outdated addresses. The coordinator sets this.
     #[serde(skip)]
@@ -102,112 +88,74 @@ pub struct HostReport {
     /// What is at the other address that the member's data lists. The coordinator sets this.
     #[serde(skip)]
     pub(crate) old_address: OldAddress,
-    /// Conditions that may keep etcd from starting again. Release 474910f reports none.
-    #[serde(default)]
+    /// Conditions that may keep etcd from starting again.
     pub obstacles: Vec<Obstacle>,
-    /// A sentence with the state of etcd's unit. Release 474910f reports none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// A sentence with the state of etcd's unit.
     pub unit_state: Option<String>,
-    /// etcd's systemd unit. Older releases report none: use [`Self::unit`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    unit: Option<String>,
-    /// What is in place of the data directory now. Only a host that `relays` reports it, and the following fields.
-    #[serde(default)]
+    /// etcd's systemd unit.
+    pub(crate) unit: Option<String>,
+    /// Whether etcd is a static pod.
+    pub(crate) is_static_pod: bool,
+    /// What is in place of the data directory now, if that is known.
     pub(crate) contents: Option<DataDirState>,
     /// Where this operation, or an unfinished replacement, keeps the old data.
-    #[serde(default)]
     pub(crate) set_aside: PathBuf,
     /// Puts that identify the history of the member's data.
-    #[serde(default)]
     pub(crate) writes: Vec<Write>,
     /// The backup that the user chose for this recovery.
-    #[serde(default)]
     pub(crate) chosen_backup: Option<BackupLabel>,
     /// Whether the member founded its cluster alone and empty, and no other has ever joined.
-    #[serde(default)]
     pub(crate) is_founded_alone: bool,
     /// The IDs of the clusters whose data a restore has moved aside on this host.
-    #[serde(default)]
     pub(crate) predecessors: Vec<u64>,
     /// Whether a recovery has left the member stopped, so that it must not start with its data.
-    #[serde(default)]
     pub(crate) is_left_out: bool,
     /// The peer URLs of the other members in etcd's `--initial-cluster`.
-    #[serde(default)]
     pub(crate) initial_peers: Vec<String>,
     /// Where etcd's settings have `--force-new-cluster`.
-    #[serde(default)]
     pub(crate) forces_new_cluster: Option<String>,
     /// Whether components that were stopped together with etcd are still stopped.
-    #[serde(default)]
     pub(crate) has_stopped_clients: bool,
     /// The present state of the restored data, once that is in place.
-    #[serde(default)]
     pub(crate) restored: Option<RestoredData>,
-    /// The free space that a running etcd will not need. Only a host that accepts `on-host stage --built` and
-    /// `on-host fence --prepared` reports it, and the following fields.
-    #[serde(default)]
-    pub(crate) spare_bytes: Option<u64>,
+    /// The free space that a running etcd will not need.
+    pub(crate) spare_bytes: u64,
     /// Whether this recovery has staged data beside etcd, and has not stopped etcd since.
-    #[serde(default)]
     pub(crate) is_prepared: bool,
     /// Whether kube-apiserver is stopped and started together with etcd.
-    #[serde(default)]
     pub(crate) restarts_control_plane: bool,
     /// Whether kube-apiserver is a static pod on the host.
-    #[serde(default)]
     pub(crate) has_api_server: bool,
-    /// What etcd does without data. Only a host that can stage members with the IDs of etcd's own token
-    /// reports it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) empty_start: Option<EmptyStart>,
+    /// What etcd does without data.
+    pub(crate) empty_start: EmptyStart,
     /// Whether the restored data is in place, and is that of Kubernetes.
-    #[serde(default)]
     pub(crate) has_restored_kubernetes: bool,
     /// The backup that the user chose for the recovery in `fenced_by`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup_of_fence: Option<BackupLabel>,
     /// Whether the report came through a terminal. The coordinator sets this.
     #[serde(skip)]
     pub(crate) has_terminal: bool,
-    /// The host's version of Rekindle. Version 0.1.0 reports none: use [`Self::version`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) version: Option<String>,
-    /// Why the running member is not part of a serving quorum. Version 0.2.0 reports none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Why the running member is not part of a serving quorum.
     pub(crate) proof: Option<Proof>,
-    /// The members that this recovery stops, as in etcd's `--initial-cluster`. Version 0.2.0 reports none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The members that this recovery stops, as in etcd's `--initial-cluster`.
     pub(crate) participants: Option<String>,
-    /// The etcd that the host will start, if that is known. Version 0.2.0 reports none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The etcd that the host will start, if that is known.
     pub(crate) installed: Option<InstalledEtcd>,
-    /// Whether a new member would lack the space for its WAL. Version 0.2.0 does not report it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether a new member would lack the space for its WAL.
     pub(crate) is_disk_full: bool,
-    /// Some of the deletions after the last of `writes`. Version 0.2.0 reports none, and would take them for puts.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// Some of the deletions after the last of `writes`.
     pub(crate) deletions: Vec<Write>,
-    /// The rebuild that has set up this host. Version 0.3.0 reports none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The rebuild that has set up this host.
     pub(crate) rebuild: Option<RebuildRecord>,
-    /// Why a new member joins with unchanged settings, if it does. Releases before 0.4 report none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Why a new member joins with unchanged settings, if it does.
     pub(crate) fixed_settings: Option<String>,
-    /// Restored data that may be the last copy of its source. Releases before 0.5 report none.
-    #[serde(rename = "restoredCopies", default, skip_serializing_if = "Vec::is_empty")]
+    /// Restored data that may be the last copy of its source.
     pub(crate) copies: Vec<RestoredCopy>,
-    /// Whether the member served requests when this recovery stopped it. Releases before 0.5 do not report it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the member served requests when this recovery stopped it.
     pub(crate) was_serving: bool,
 }
 
 impl HostReport {
-    /// The host's version of Rekindle.
-    pub(crate) fn version(&self) -> &str {
-        self.version.as_deref().unwrap_or("0.1.0")
-    }
-
     /// The obstacles to an operation that moves the member's data aside, or to one that does not.
     pub(crate) fn obstacles_if(&self, moves_data: bool) -> impl Iterator<Item = &Obstacle> {
         self.obstacles.iter().filter(move |obstacle| moves_data || !obstacle.is_only_for_moves)
@@ -226,20 +174,6 @@ impl HostReport {
             voters: data.voters.len(),
             sample: self.evidence.clone().unwrap_or_default().sample,
         })
-    }
-
-    /// etcd's systemd unit. For an older release, it is taken from the start action.
-    pub(crate) fn unit(&self) -> Option<&str> {
-        self.unit.as_deref().or_else(|| {
-            let unit = self.starts.strip_prefix("systemctl start ")?;
-            // A name with a backslash is quoted.
-            (!unit.contains(' ')).then(|| unit.trim_matches('\''))
-        })
-    }
-
-    /// Whether etcd is a static pod. A release without `empty_start` shows that only in the stop action.
-    pub(crate) fn is_static_pod(&self) -> bool {
-        self.stops.contains(HELD_DIR)
     }
 
     pub(crate) fn fault_kind(&self) -> Option<FailureKind> {
@@ -274,21 +208,6 @@ pub(crate) enum Depth {
     /// Unless etcd is running on it.
     Stopped,
     Always,
-}
-
-/// Tells data that is corrupt or missing from a disk that cannot be read.
-fn classify_fault(local: &LocalMember, failure: Failure, has_data: bool) -> DataFault {
-    let data_dir = &local.paths.data_dir;
-    let is_unreadable = match failure.code {
-        _ if has_data => false,
-        Code::Failed | Code::Transient => true,
-        Code::NotFound => data_dir::is_mount_missing(data_dir),
-        _ => false,
-    };
-    let is_missing = failure.code == Code::NotFound && !is_unreadable && !data_dir.exists();
-    let message =
-        if is_missing { "the data directory does not exist".to_owned() } else { failure.message };
-    DataFault { message, kind: failure.kind, is_unreadable, corrupt_wal_index: None }
 }
 
 pub(crate) fn inspect_host(
@@ -343,12 +262,13 @@ pub(crate) fn inspect_host(
         was_serving: record.was_serving,
         copies: copies::list(&local.paths, id)?,
         is_prepared: record.is_only_prepared(),
-        spare_bytes: Some(super::built::spare_bytes(local)),
+        spare_bytes: super::built::spare_bytes(local),
         availability: None,
         proof: None,
-        features: Features::current(),
         has_restored_kubernetes: opened && super::restored::is_kubernetes(local, &record),
         restored_from: record.source,
+        summary: record.summary,
+        is_static_pod: matches!(local.host, ServiceManager::StaticPod { .. }),
         is_activated: opened,
         backup_of_fence: fenced_by.as_deref().and_then(|other| chosen_backup(local, other)),
         has_terminal: false,
@@ -369,7 +289,6 @@ pub(crate) fn inspect_host(
         has_journal: false,
         has_moved: false,
         old_address: OldAddress::Unused,
-        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         contents: data_dir::classify(&local.paths).ok(),
         set_aside,
         writes,
@@ -383,7 +302,7 @@ pub(crate) fn inspect_host(
         predecessors: predecessors(local),
         is_left_out: super::steps::excluded_marker_path(&local.paths).exists(),
         initial_peers: local.initial_peers(),
-        empty_start: Some(local.empty_start()),
+        empty_start: local.empty_start(),
         forces_new_cluster: local.forces_new_cluster(),
         has_stopped_clients: local.host.is_unfinished(),
         has_api_server: api_server_manifest(&local.host).is_some(),

@@ -15,9 +15,7 @@ use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{Backend, HashRequest, Revision};
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::local_etcd::hold::{hold_unit, lacks_data};
-use rekindle_ops::restore::data_dir::{
-    RestoreOptions, TargetOptions, bump_of_older_releases, check_data_dir, is_kubernetes, restore,
-};
+use rekindle_ops::restore::data_dir::{RestoreOptions, TargetOptions, check_data_dir, restore};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::source::Source;
@@ -28,7 +26,7 @@ use rekindle_os::fs::{Durability, remove_if_exists, write_atomic_as};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::{BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -252,22 +250,14 @@ pub(super) fn check_quota(
     options: &RestoreOptions,
 ) -> Result<(), Failure> {
     let (data, wal) = data_paths(local, &Fence::locate(&RealDisk, &local.paths, id)?)?;
-    let mut options = with_host_defaults(local, options);
+    let options = with_host_defaults(local, options);
     // The check copies the database, so it is left out if there is clearly enough room.
     let size = data.join("member/snap/db").metadata().map_or(0, |it| it.len());
     if options.checks.quota_backend_bytes.is_none_or(|quota| size < quota / 4 * 3) {
         return Ok(());
     }
     let source = Source::open_unlocked(&data, wal.as_deref());
-    let check = |source: Source| {
-        // As in `stage`, an older coordinator bumps only Kubernetes data.
-        if options.revisions.bump_revision.is_none() && !is_kubernetes(&source, &source.backend()?)?
-        {
-            options.revisions.set_bump(0);
-        }
-        check_data_dir(context, source, &options)
-    };
-    match source.and_then(check) {
+    match source.and_then(|source| check_data_dir(context, source, &options)) {
         Err(failure) if failure.kind == FailureKind::QuotaExceeded => Err(failure),
         // A concurrent write looks like corruption. The restore reports any real fault.
         _ => Ok(()),
@@ -313,19 +303,6 @@ fn send_database(path: &Path, mut output: impl Write) -> Result<(), Failure> {
     output.write_all(&digest.of_all().0).and_then(|()| output.flush()).map_err(failed)
 }
 
-/// Stores the database from `input` for [`stage`]. It is not synced, because a resumed recovery
-/// sends it again.
-pub(super) fn receive(local: &LocalMember, id: &str, input: impl Read) -> Result<(), Failure> {
-    let path = received_db_path(&Fence::locate(&RealDisk, &local.paths, id)?);
-    let failed = |error| Failure::io("writing", &path, &error);
-    let mut options = std::fs::OpenOptions::new();
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.write(true).create(true).truncate(true).open(&path).map_err(failed)?;
-    std::io::copy(&mut BufReader::with_capacity(TRANSFER_BYTES, input), &mut file)
-        .map(drop)
-        .map_err(failed)
-}
-
 /// The summary of the staged data, if it was restored from the source labelled `from`.
 pub(crate) fn staged_from(
     local: &LocalMember,
@@ -336,15 +313,14 @@ pub(crate) fn staged_from(
     Ok(record.summary.filter(|_| record.source.as_deref() == Some(from)))
 }
 
-/// Restores the member next to its fenced data directory. Without a source in `options`, the
-/// received database is restored. `from` labels the source, so that a resumed recovery can compare
-/// it.
+/// Restores the member next to its fenced data directory, without a coordinator. `from` labels the source, so
+/// that a resumed recovery can compare it.
 pub(crate) fn stage(
     context: &Context,
     local: &LocalMember,
     id: &str,
     from: &str,
-    origin: Option<Origin>,
+    origin: Origin,
     initial_cluster: &str,
     options: &RestoreOptions,
 ) -> Result<StagedSummary, Failure> {
@@ -352,9 +328,7 @@ pub(crate) fn stage(
     if let Some(in_place) = discard_staged(&fence)? {
         return Ok(in_place);
     }
-    let received = received_db_path(&fence);
     let mut options = with_host_defaults(local, options);
-    options.source.get_or_insert_with(|| received.clone());
     options.loss = rekindle_ops::source::LossOptions::DECIDED;
     options.target = TargetOptions {
         name: Some(local.name.clone()),
@@ -365,15 +339,8 @@ pub(crate) fn stage(
         members: None,
         ..options.target
     };
-    if options.revisions.bump_revision.is_none() {
-        // Only an older coordinator sends no amount, and its other hosts may be as old.
-        let amount = bump_of_older_releases(context, &options)?;
-        options.revisions.set_bump(amount);
-    }
     restore(context, &options)?;
-    let staged = record_staged(local, &fence, Some(from), origin)?;
-    let _ = std::fs::remove_file(received);
-    Ok(staged)
+    record_staged(local, &fence, Some(from), origin)
 }
 
 /// Makes room for new staged data. Returns the summary of the earlier data instead if that is in place.
@@ -396,13 +363,11 @@ pub(super) fn record_staged(
     local: &LocalMember,
     fence: &Fence<'_>,
     source: Option<&str>,
-    origin: Option<Origin>,
+    origin: Origin,
 ) -> Result<StagedSummary, Failure> {
     let staged = summarize_staged(fence)?;
-    if let Some(origin) = origin {
-        let StagedSummary { revision, hash, .. } = staged;
-        OriginFile { id: fence.id().to_owned(), origin, revision, hash }.write(fence)?;
-    }
+    let StagedSummary { revision, hash, .. } = staged;
+    OriginFile { id: fence.id().to_owned(), origin, revision, hash }.write(fence)?;
     local.chown_staged(fence)?;
     Record::update(fence, |record| {
         (record.summary, record.source) = (Some(staged.clone()), source.map(str::to_owned));
@@ -410,14 +375,14 @@ pub(super) fn record_staged(
     Ok(staged)
 }
 
-/// Completes a coordinator's restore options with this host's quota.
-pub(super) fn with_host_defaults(local: &LocalMember, options: &RestoreOptions) -> RestoreOptions {
+/// Completes restore options with this host's quota.
+fn with_host_defaults(local: &LocalMember, options: &RestoreOptions) -> RestoreOptions {
     let default_quota = local.cluster_wide_flags().map(|_| DEFAULT_QUOTA);
     let mut options = options.clone();
     // A quota in etcd's own settings takes precedence.
     let quota = local.quota().or(options.checks.quota_backend_bytes);
     options.checks.quota_backend_bytes = quota.or(default_quota);
-    // All hosts must restore the same history, and older hosts do not compact.
+    // The ledger of automatic recovery has the HashKV of data that is not compacted further.
     options.revisions.compact_revision.get_or_insert(0);
     options
 }

@@ -29,7 +29,7 @@ use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::restore::data_dir::{
-    RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions, bump_of_older_releases,
+    RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions, kubernetes_only_bump,
     restore,
 };
 use rekindle_ops::runtime::calls::CallRunner;
@@ -413,7 +413,7 @@ fn restore_member(
         yes: true,
         ..RestoreOptions::default()
     };
-    let bump = point.bump.map_or_else(|| bump_of_older_releases(context, &restore_options), Ok)?;
+    let bump = point.bump.map_or_else(|| kubernetes_only_bump(context, &restore_options), Ok)?;
     restore_options.revisions.set_bump(bump);
     if point.bump.is_none() && bump == 0 {
         context.warn(

@@ -1,5 +1,6 @@
 use super::{DataOptions, HostOptions, OfflineOptions, RecoverOptions};
-use crate::member::data_dir;
+use crate::member::{HostReport, MemberDataReport, data_dir};
+use crate::plan::recover::Voter;
 use crate::test_host::{TestHost, released};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
@@ -15,7 +16,7 @@ fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failure> {
     super::recover(context, options, false).map(drop)
 }
 
-/// Stands in for ssh and the other host. It logs each step, and fails to restore.
+/// Stands in for ssh and the other host. It logs each step, and fails to send its data.
 const FAKE_SSH: &str = r#"
 cd "$(dirname "$0")"
 set -- ${2#sudo }
@@ -23,15 +24,21 @@ echo "$3" >> steps
 case "$3" in
     look) cat report.json ;;
     compare) [ -e refusal ] && cat refusal >&2 && exit 4; echo '[]' ;;
-    stage) echo 'error: disk full' >&2; exit 1 ;;
+    echo) cat ;;
+    salvage) echo 'error: no key was found' >&2; exit 6 ;;
+    send) echo 'error: disk full' >&2; exit 1 ;;
 esac
 "#;
 
 /// Options that restore a single-member cluster from its own data, through [`FAKE_SSH`].
 fn remote_options(host: &TestHost) -> RecoverOptions {
-    let replies = fs::read(released("host-answers.json")).unwrap();
-    let replies: Value = serde_json::from_slice(&replies).unwrap();
-    fs::write(host.path("report.json"), replies[0].to_string()).unwrap();
+    let mut report = HostReport::default();
+    (report.name, report.peer_urls) = ("m0".to_owned(), vec![host.peer_url()]);
+    let member = Voter { id: 1, name: report.name.clone(), peer_urls: report.peer_urls.clone() };
+    let data =
+        MemberDataReport { cluster: 1, member: 1, revision: 5, sound: true, ..Default::default() };
+    report.data = Some(MemberDataReport { members: vec![member], ..data });
+    fs::write(host.path("report.json"), json!(report).to_string()).unwrap();
     fs::write(host.path("ssh"), FAKE_SSH).unwrap();
     RecoverOptions {
         hosts: HostOptions {
@@ -63,7 +70,7 @@ fn dry_run_prints_the_plan_and_only_inspects() {
     recover(&context, &RecoverOptions { dry_run: true, ..remote_options(&host) }).unwrap();
     assert!(has_printed(&ui, "restored from the data of m0"), "{:?}", ui.events());
     assert_eq!(ui.questions(), 0);
-    assert_eq!(steps(&host), "look compare");
+    assert_eq!(steps(&host), "look compare echo measure");
 }
 
 #[test]
@@ -72,7 +79,7 @@ fn declined_confirmation_changes_nothing() {
     let (ui, context) = RecordingUi::with_context(Answer::No);
     assert_eq!(recover(&context, &remote_options(&host)), Err(Failure::not_confirmed()));
     assert_eq!(ui.questions(), 1);
-    assert_eq!(steps(&host), "look compare");
+    assert_eq!(steps(&host), "look compare echo measure");
 }
 
 #[test]
@@ -82,7 +89,7 @@ fn failed_restore_is_rolled_back() {
     let failure = recover(&context, &remote_options(&host)).unwrap_err();
     assert_eq!(failure.code, Code::Failed);
     assert!(failure.message.contains("all hosts were rolled back"), "{failure:?}");
-    assert_eq!(steps(&host), "look compare fence send receive stage undo");
+    assert_eq!(steps(&host), "look compare echo measure fence send undo");
 }
 
 #[test]
@@ -94,7 +101,7 @@ fn timeout_reports_the_unit_and_its_log() {
         options.ready_timeout = std::time::Duration::ZERO;
         let report = fs::read(host.path("report.json")).unwrap();
         let mut report: Value = serde_json::from_slice(&report).unwrap();
-        report["starts"] = "systemctl start etcd.service".into();
+        report["unit"] = "etcd.service".into();
         report["unitState"] = state.into();
         fs::write(host.path("report.json"), report.to_string()).unwrap();
         let (_, context) = RecordingUi::with_context(Answer::Yes);
@@ -130,8 +137,10 @@ fn the_suggestions_of_another_host_name_that_host() {
     assert_eq!(suggestions(&options), want);
 
     fs::remove_file(host.path("refusal")).unwrap();
-    let obstacle =
-        json!({"message": "m", "remedy": "r", "isBlocking": true, "suggestions": suggested});
+    let obstacle = json!({
+        "message": "m", "remedy": [{"text": "r"}], "isBlocking": true, "isOnlyForMoves": false,
+        "suggestions": suggested,
+    });
     change_report(&host, &json!({"obstacles": [obstacle]}));
     assert_eq!(suggestions(&options), want);
 }
@@ -159,17 +168,16 @@ fn an_unfinished_operation_gets_the_commands_that_end_it() {
 }
 
 #[test]
-fn the_kind_of_a_fault_chooses_the_advice_and_its_wording_only_for_older_hosts() {
+fn the_kind_of_a_fault_chooses_the_advice() {
     for (fault, kind, want) in [
-        ("reworded", Some("CorruptWal"), Some("doctor")),
-        ("the WAL of it", Some("CorruptDatabase"), Some("salvage")),
-        ("reading the WAL failed", Some("PermissionDenied"), None),
-        ("the WAL is corrupt", None, Some("doctor")),
-        ("the database is corrupt", None, Some("salvage")),
+        ("reworded", "CorruptWal", Some("doctor")),
+        ("the WAL of it", "CorruptDatabase", Some("salvage")),
+        ("reading the WAL failed", "PermissionDenied", None),
     ] {
         let host = TestHost::new();
         let options = RecoverOptions { data: DataOptions::default(), ..remote_options(&host) };
-        change_report(&host, &json!({"data": null, "fault": fault, "faultKind": kind}));
+        let reported = json!({"message": fault, "kind": kind, "isUnreadable": false});
+        change_report(&host, &json!({"data": null, "fault": reported}));
         let suggested = suggestions(&options);
         assert_eq!(suggested[0]["argv"].as_array().unwrap().last().unwrap()["input"], "BACKUP");
         assert_eq!(suggested[1]["argv"][1].as_str(), want, "{fault}");

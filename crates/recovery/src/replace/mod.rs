@@ -22,14 +22,14 @@ pub struct ReplaceOptions {
     #[command(flatten)]
     pub member: MemberOptions,
     /// Timeout for the new member to catch up with the cluster
-    #[arg(long = "catch-up-timeout", alias = "catch-up", value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
+    #[arg(long = "catch-up-timeout", value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
     pub catch_up: Duration,
     /// Timeout for etcd to start, and for the member to become healthy after its promotion
-    #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
+    #[arg(long = "ready-timeout", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub ready_timeout: Duration,
     /// Roll back an interrupted replacement and restart the member with its old data. Possible only
     /// while the cluster still lists the old member
-    #[arg(long = "rollback", alias = "undo")]
+    #[arg(long = "rollback")]
     pub undo: bool,
     /// Continue even if the member or the archive has writes that the cluster lacks, or if the member's
     /// data or settings belong to another cluster

@@ -1,22 +1,18 @@
 //! Fuzzes the decoders.
 //!
-//! Runs cargo-fuzz on the pinned stable toolchain. Only this command updates the totals in
-//! docs/internals/fuzzing.md.
-
-mod totals;
+//! Runs cargo-fuzz on the pinned stable toolchain.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Command as Process, ExitCode, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use lexopt::{Arg, Parser, ValueExt};
 use xtask::{checkout, tools};
 
 use crate::Command;
-use totals::Run;
 
 pub const COMMAND: Command = Command {
     name: "fuzz",
@@ -87,7 +83,7 @@ struct Fuzzer {
 }
 
 impl Fuzzer {
-    /// Fuzzes one target and adds the run to the totals. Returns true if no failure was found.
+    /// Fuzzes one target. Returns true if no failure was found.
     fn run(&self, target: &str, seconds: u64) -> Result<bool> {
         self.build(target)?;
         eprintln!("{target}: fuzzing for {seconds} s");
@@ -110,9 +106,7 @@ impl Fuzzer {
         if !clean && executions.is_none() {
             bail!("cannot run the target:\n{}", tail(&lines));
         }
-        let run = Run { took: began.elapsed(), executions: executions.unwrap_or(0) };
-        totals::add(target, run)?;
-        report(target, run, clean, &lines);
+        report(target, began.elapsed(), executions.unwrap_or(0), clean, &lines);
         Ok(clean)
     }
 
@@ -150,8 +144,7 @@ fn folders(target: &str) -> Result<[String; 2]> {
     Ok([corpus, seeds])
 }
 
-fn report(target: &str, run: Run, clean: bool, lines: &[String]) {
-    let Run { took, executions } = run;
+fn report(target: &str, took: Duration, executions: u64, clean: bool, lines: &[String]) {
     let seconds = took.as_secs();
     if clean {
         println!("{target}: nothing found in {executions} executions, {seconds} s");

@@ -306,10 +306,10 @@ pub const BUGS: &[Bug] = &[
         tests: &["--test", "real", "a_host_that_cannot_be_asked_does_not_count_as_lost"],
     },
     Bug {
-        name: "the archive is exported for released hosts, and not for current ones",
+        name: "the archive is read only after etcd has been stopped",
         file: "crates/recovery/src/engine/survey/mod.rs",
-        right: "!host.host.is_local() && host.features.frames)",
-        wrong: "!host.host.is_local() && !host.features.frames)",
+        right: "&& !self.prepares(goal)",
+        wrong: "&& self.prepares(goal)",
         tests: &["--test", "real", "unreadable_archive_fails_before_etcd_is_stopped"],
     },
 ];

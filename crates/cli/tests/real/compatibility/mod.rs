@@ -12,3 +12,5 @@ mod schema;
 mod sessions;
 mod spool;
 mod webhooks;
+
+pub use recovery::assert_kubeadm_report;

@@ -1,11 +1,20 @@
-//! The JSON of `recover` and `replace` on a cluster of three members.
+//! The JSON of `recover` and `replace` on a cluster of three members, and that of kubeadm nodes.
 
 use crate::compatibility::golden::{Release, for_each_release};
-use crate::compatibility::sessions::{add_words, differences_of_output};
+use crate::compatibility::sessions::{add_words, differences_of_output, differences_of_text};
 use crate::harness::{bare, told};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::etcd::Host;
 use serde_json::Value;
+
+/// Asserts that a report has the fields that `command` of 0.4.0 printed on kubeadm nodes. The tests
+/// that have such nodes call it.
+#[track_caller]
+pub fn assert_kubeadm_report(command: &str, report: &Value) {
+    let reports = Release::SIXTH.list("kubeadm-reports.json");
+    let recorded = reports.iter().find(|recorded| recorded["command"] == command).unwrap();
+    assert_eq!(differences_of_text(recorded, &report.to_string()), [""; 0], "{report}");
+}
 
 fn replay(release: Release, session: &str) {
     let scene = Scene::new(3);

@@ -39,8 +39,8 @@ fn other_hosts_need_neither_the_archive_nor_its_key() {
     let text = done(recover(&scene, &[&sealed, "--identity", &identity]));
     assert!(text.contains("3 of 3 members report this HashKV"), "{text}");
     let sent = fs::read_to_string(log).unwrap();
-    assert!(sent.contains("--built") && !sent.contains(&identity), "{sent}");
-    assert!(!sent.contains("on-host read") && !sent.contains(&format!("-- {sealed}")), "{sent}");
+    assert!(sent.contains("on-host stage") && !sent.contains(&identity), "{sent}");
+    assert!(!sent.contains(&format!("-- {sealed}")), "{sent}");
     scene.has(5);
 }
 
@@ -114,7 +114,7 @@ fn the_id_alone_resumes_the_chosen_point_and_rolls_back() {
     );
     scene.script("lie", &script);
     let latest = format!("{}@latest", scene.path("archive"));
-    let words = [&*latest, "--allow-healthy-cluster", "--id=r1"];
+    let words = [&*latest, "--allow-healthy-cluster", "--resume=r1"];
     let text = exits(5, recover(&scene, &words)).all();
     assert!(text.contains("run `rekindle recover` with `--resume r1`"), "{text}");
     // The other two serve again, and a newer backup reaches the archive.
@@ -218,8 +218,7 @@ fn corrupt_data_may_be_newer_than_a_survivor() {
     scene.hosts.take_down(0, Host::end);
     scene.fill(5, 9);
     scene.hosts.iter().skip(1).for_each(Host::end);
-    let corrupt =
-        r#"s/"sound":true/"sound":false/; s/"fault":null/"fault":"the database is corrupt"/"#;
+    let corrupt = r#"s/"sound":true/"sound":false/; s/"fault":null/"fault":{"message":"corrupt","kind":"CorruptDatabase","isUnreadable":false}/"#;
     scene.lie("m", "look", corrupt);
     refuses_until_chosen(&scene, "the corrupt data of m1", "--from");
     scene.has(5);

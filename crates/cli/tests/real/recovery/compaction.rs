@@ -12,7 +12,7 @@ fn a_recovery_that_exceeds_the_quota_is_refused_and_fits_with_compact() {
     let archive = scene.path("archive");
     let words = [
         "--from=backup",
-        "--although-it-serves",
+        "--allow-healthy-cluster",
         "--quota-backend-bytes=1000000",
         KEEP_REVISION,
         &archive,
@@ -23,11 +23,6 @@ fn a_recovery_that_exceeds_the_quota_is_refused_and_fits_with_compact() {
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     assert!(scene.hosts.iter().all(rekindle_testkit::etcd::Host::runs));
 
-    // A host with release 474910f does not report that it can compact.
-    scene.lie(&scene.hosts.host(1).name, "look", "s/,\"compacts\":true//");
-    let refused = scene.run(&compact);
-    assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    std::fs::remove_file(scene.path("lie")).unwrap();
     scene.hosts.etcdctl(&["get", "/0", "--rev=2"]);
 
     let recovered = scene.run(&compact);

@@ -32,7 +32,8 @@ fn lose_a_host_with(flags: &[&str], step: &str, meanwhile: impl FnOnce(&Scene)) 
     let hang = format!("touch {held}; while [ -e {held} ]; do sleep 0.05; done; exit 255");
     scene.instead("m2", step, &hang);
 
-    let command = Logged::start(recover(&scene, &[&["--all-members", "--id=r1"], flags].concat()));
+    let command =
+        Logged::start(recover(&scene, &[&["--all-members", "--resume=r1"], flags].concat()));
     let deadline = Instant::now() + DEADLINE;
     while !Path::new(&held).exists() {
         assert!(poll_again(deadline), "m2 was not told to {step}");
@@ -99,7 +100,7 @@ fn a_resume_after_a_new_backup_keeps_the_later_writes() {
          [ $NAME != m2 ] || [ ! -e {cut} ] || exit 255\nexec /bin/sh -c \"$1\""
     );
     scene.script("lie", &script);
-    let interrupted = scene.run(&[&archive, "--id=r1"]);
+    let interrupted = scene.run(&[&archive, "--resume=r1"]);
     assert!(!interrupted.status.success(), "{}", told(&interrupted));
     scene.hosts.wait_until_serving(&["m0", "m1"]);
     scene.fill(5, 7);

@@ -1,6 +1,6 @@
 //! Recoveries while a host's journal has writes that the archive lacks.
 
-use crate::harness::{DEADLINE, Logged, done, exits, rekindle};
+use crate::harness::{DEADLINE, Logged, done, exits, protocol, rekindle};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::etcd::Host;
 use rekindle_testkit::poll_again;
@@ -67,7 +67,7 @@ pub fn strand_writes(scene: &Scene, hosts: &[&str]) -> Vec<Logged> {
 }
 
 fn has_journal(scene: &Scene, host: &str) -> bool {
-    let report = done(on(scene, host, &["on-host", "look", "--id=r1"]));
+    let report = done(on(scene, host, &["on-host", "look", &protocol(), "--id=r1"]));
     serde_json::from_str::<serde_json::Value>(&report).unwrap()["hasJournal"].as_bool().unwrap()
 }
 

@@ -41,7 +41,8 @@ fn the_first_member_is_not_recovered_beside_the_promoted_ones() {
     recover(4, &[&snapshot]);
     recover(4, &[&archive]);
     assert!(!first.data_dir.exists());
-    let without = [1, 2].map(|number| format!("--without={}", scene.hosts.host(number).peer_url));
+    let without =
+        [1, 2].map(|number| format!("--exclude-member={}", scene.hosts.host(number).peer_url));
     recover(0, &[&archive, "--dry-run", &without[0], &without[1]]);
 
     // Restarted on its empty disk, it is the only member of a cluster that has the old ID. It would crash on

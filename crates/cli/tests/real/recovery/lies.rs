@@ -17,7 +17,7 @@ fn detects_hosts_that_restored_different_data() {
     scene.save();
     scene.fill(6, 7);
     let archive = scene.path("archive");
-    let words = ["--id=r1", "--from=backup", "--allow-healthy-cluster", &archive];
+    let words = ["--resume=r1", "--from=backup", "--allow-healthy-cluster", &archive];
     scene.lie("m1", "stage", "s/\"hash\":[0-9]*/\"hash\":7/");
     let failed = scene.run(&words);
     assert_eq!(failed.status.code(), Some(3), "{}", told(&failed));
@@ -30,7 +30,7 @@ fn detects_hosts_that_restored_different_data() {
     assert!(told(&failed).contains("but the restored data has 7"), "{}", told(&failed));
     fs::remove_file(scene.path("lie")).unwrap();
     // Resuming from a different point would create a second history.
-    let failed = scene.run(&["--id=r1", "--allow-healthy-cluster", &format!("{archive}@6")]);
+    let failed = scene.run(&["--resume=r1", "--allow-healthy-cluster", &format!("{archive}@6")]);
     assert_eq!(failed.status.code(), Some(4), "{}", told(&failed));
     assert!(told(&failed).contains("cannot resume with a different source"), "{}", told(&failed));
 }

@@ -35,7 +35,7 @@ fn static_cluster(version: Version) -> Scene {
 
 fn restore(scene: &Scene, id: &str) -> String {
     let archive = format!("{}@latest", scene.path("archive"));
-    let mut command = scene.recover(&["--allow-healthy-cluster", "--id", id, &archive]);
+    let mut command = scene.recover(&["--allow-healthy-cluster", "--resume", id, &archive]);
     command.env("HOME", scene.path(""));
     done(command)
 }
@@ -102,12 +102,11 @@ fn a_rollback_tells_clusters_with_the_same_member_ids_apart() {
 }
 
 #[test]
-fn with_an_older_host_the_members_get_new_ids_and_the_plan_warns() {
+fn with_different_tokens_the_members_get_new_ids_and_the_plan_warns() {
     let scene = static_cluster(Version::LATEST);
     let (_, members) = ids(&scene);
-    scene.lie("m1", "look", "s/,\"emptyStart\":{[^}]*}//");
+    scene.lie("m1", "look", "s/\"emptyStart\":{[^}]*}/\"emptyStart\":{\"token\":\"other\"}/");
     let text = restore(&scene, "r1");
-    assert!(text.contains("is not available, because the host of m1 has an older"), "{text}");
     assert!(text.contains(&format!("{WARNING} m1, m2")), "{text}");
     assert!(ids(&scene).1.iter().all(|id| !members.contains(id)));
     scene.has(5);

@@ -18,6 +18,7 @@ mod forks;
 mod harness;
 mod histories;
 mod host_records;
+mod incompatible_hosts;
 mod interrupts;
 mod journal;
 mod kept_copies;

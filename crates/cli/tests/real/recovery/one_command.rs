@@ -14,10 +14,8 @@ fn on_m0(scene: &Scene, line: &str) -> Command {
     let script = format!(
         "while [ \"$1\" = -o ]; do shift 2; done\n\
          [ ! -e {away}-$1 ] || {{ echo 'no route to host' >&2; exit 255; }}\n\
-         [ ! -e {released}-$1 ] || {{ . {released}-$1; exit; }}\n\
          exec /bin/sh -c \"$(printf %s \"$2\" | sed \"s/m0.yaml/$1.yaml/\")\"",
-        away = scene.path("away"),
-        released = scene.path("released")
+        away = scene.path("away")
     );
     if !fs::exists(scene.path("bin/ssh")).unwrap() {
         scene.script("bin/ssh", &script);
@@ -104,21 +102,6 @@ fn warns_about_a_host_that_a_recovery_could_not_use() {
     assert!(report.starts_with("Healthy, with "), "{report}");
     assert_eq!(report.matches("HostUnreachable").count(), 1, "{report}");
     assert!(report.contains("(HostUnreachable): m2: "), "{report}");
-}
-
-#[test]
-fn warns_about_a_host_with_another_version() {
-    let scene = Scene::new(3);
-    scene.save();
-    assert!(!doctor(&scene, 0, "").contains("RekindleVersions"));
-    let without_version =
-        r#"sh -c "$(printf %s "$2" | sed s/m0.yaml/m2.yaml/)" | sed 's/,"version":"[^"]*"//'"#;
-    fs::write(scene.path("released-m2"), without_version).unwrap();
-    let report = doctor(&scene, 0, "");
-    assert_eq!(report.matches("RekindleVersions").count(), 1, "{report}");
-    let warning =
-        "(RekindleVersions): m2: the member's host runs Rekindle 0.1.0, but this host runs";
-    assert!(report.contains(warning), "{report}");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Tests of the work that `recover` does before it stops etcd, and of the order in which it stops the members.
 
 use crate::harness::{BINARY, done, failed, rekindle};
-use crate::restore::command::BUMP;
 
 use crate::recovery::harness::member;
 use crate::recovery::scene::Scene;
@@ -81,7 +80,7 @@ fn the_hosts_get_their_data_first_and_the_leader_stops_last() {
 }
 
 #[test]
-fn without_room_or_with_a_released_host_etcd_stops_first() {
+fn without_room_etcd_stops_first() {
     let scene = Scene::new(2).with_later_writes();
     let report =
         |sed: &str| format!("m1*' on-host look '*) /bin/sh -c \"$1\" | sed '{sed}'; exit;;");
@@ -90,20 +89,6 @@ fn without_room_or_with_a_released_host_etcd_stops_first() {
     assert!(text.contains("because m1 has too little disk space"), "{text}");
     assert_eq!(steps(&scene), ["fence", "stage", "open", "finish"]);
     scene.has(5);
-
-    scene.fill(5, 7);
-    log_steps(&scene, &report("s/\"spareBytes\":[0-9]*,//"));
-    done(scene.go_back("r2"));
-    assert_eq!(steps(&scene), ["fence", "receive", "stage", "open", "finish"]);
-    assert_eq!(scene.revision(), 2 * BUMP + 6);
-    scene.has(5);
-
-    // An older coordinator sends no amount, and its own host does not bump this data.
-    let older = "sed 's/ --bump-revision[= ][0-9]*//;s/ --mark-compacted//'";
-    let stage = format!("*' on-host stage '*) exec /bin/sh -c \"$(printf %s \"$1\" | {older})\";;");
-    log_steps(&scene, &(report("s/\"spareBytes\":[0-9]*,//") + &stage));
-    done(scene.go_back("r3"));
-    assert_eq!(scene.revision(), 6);
 }
 
 #[test]

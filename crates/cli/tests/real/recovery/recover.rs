@@ -127,7 +127,7 @@ fn failed_resume_does_not_roll_back_serving_cluster() {
     scene.fill(0, 5);
     scene.save();
     scene.hosts.iter().for_each(Host::lose);
-    let words = ["--id=r1", &scene.path("archive")];
+    let words = ["--resume=r1", &scene.path("archive")];
     let etcdctl = Version::LATEST.binary("etcdctl").display().to_string();
     let serves = format!(
         "until {etcdctl} --endpoints={} --command-timeout=1s get / >/dev/null 2>&1; do :; done; exit 1",
@@ -195,7 +195,7 @@ fn a_key_from_a_pipe_reaches_the_local_steps() {
     scene.has(5);
 }
 
-/// A host with a released binary reads the archive itself. If it cannot, it must fail before any etcd is stopped.
+/// Without room beside etcd, the members stop before they get their data. The archive is read before that.
 #[test]
 fn unreadable_archive_fails_before_etcd_is_stopped() {
     let scene = Scene::new(1);
@@ -203,14 +203,13 @@ fn unreadable_archive_fails_before_etcd_is_stopped() {
     done(rekindle(["archive", "init", &sealed, "--generate-keys", &identity]));
     scene.fill(0, 5);
     done(rekindle(["save", &sealed, "--endpoints", &scene.hosts.endpoints()]));
-    // The private key is missing on the host.
-    let moved = format!("mv {identity} {identity}.moved; exec /bin/sh -c \"$1\"");
-    let released =
-        "/bin/sh -c \"$1\" | sed 's/\"frames\":true/\"frames\":false/;s/\"spareBytes\":[0-9]*,//'";
-    scene.script(
-        "lie",
-        &format!("case \"$1\" in *' on-host read '*) {moved};; *) {released};; esac"),
-    );
+    scene.lie("m", "look", "s/\"spareBytes\":[0-9]*/\"spareBytes\":0/");
+    done(std::process::Command::new("sh").args([
+        "-c",
+        r#"for f in "$0"/timelines/*/packs/*; do
+        printf corrupt | dd of="$f" bs=1 seek=$(($(wc -c <"$f") - 40)) conv=notrunc; done"#,
+        &sealed,
+    ]));
     let with_identity = format!("--identity={identity}");
     let words = [&*with_identity, "--from=backup", "--allow-healthy-cluster", &sealed];
     let refused = scene.run(&words);
@@ -350,7 +349,7 @@ fn rolls_back_if_a_host_fails_before_activation() {
     let staged = scene.hosts.host(2).data_dir.parent().unwrap().to_owned();
     let in_the_way = staged.join("data.staged-r1");
     fs::write(&in_the_way, "in the way").unwrap();
-    let words = ["--id=r1", "--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
+    let words = ["--resume=r1", "--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
     let failed = scene.run(&words);
     assert!(!failed.status.success(), "{}", told(&failed));
     assert!(told(&failed).contains("etcd was not stopped"), "{}", told(&failed));
@@ -445,7 +444,7 @@ fn killed_recovery_resumes() {
     scene.save();
     for lines in [1, 4, 7, 9] {
         scene.hosts.iter().for_each(Host::lose);
-        let id = format!("--id=r{lines}");
+        let id = format!("--resume=r{lines}");
         let words = [&*id, &scene.path("archive")];
         assert!(killed_after(scene.recover(&words), lines), "it has ended before line {lines}");
         done(scene.recover(&words));
@@ -511,7 +510,7 @@ fn restores_single_member_from_snapshot_file() {
         assert_eq!(output.status.code(), Some(code), "{}", told(&output));
     }
     // Generated IDs have a resolution of one second, so both runs could get the same one.
-    for (id, file) in [("--id=plain", &snapshot), ("--id=packed", &packed)] {
+    for (id, file) in [("--resume=plain", &snapshot), ("--resume=packed", &packed)] {
         host.lose();
         let mut command = rekindle(["recover", file, "--yes", id]);
         command.args(member(&scene.hosts, host));
@@ -617,7 +616,7 @@ fn rollback_shows_a_plan_and_needs_a_started_recovery() {
     scene.save();
     scene.fill(5, 7);
     let archive = scene.path("archive");
-    done(scene.recover(&["--id=r1", "--from=backup", "--allow-healthy-cluster", &archive]));
+    done(scene.recover(&["--resume=r1", "--from=backup", "--allow-healthy-cluster", &archive]));
     let config = scene.path("m0.yaml");
     let good = fs::read_to_string(&config).unwrap();
     fs::write(&config, good.replace("m0/data", "m0/date")).unwrap();
@@ -660,13 +659,13 @@ fn rollback_removes_restored_data_from_empty_host() {
     other.lose();
     left.end();
     let archive = scene.path("archive");
-    done(scene.recover(&["--id=r1", "--from=backup", &archive]));
+    done(scene.recover(&["--resume=r1", "--from=backup", &archive]));
     scene.has(5);
     done(scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster"]));
     assert_eq!([gone, other].map(Host::runs), [false, false]);
     assert!(!gone.data_dir.join("member").exists() && !other.data_dir.join("member").exists());
     // A host fenced by an interrupted recovery must not count as a host without data.
-    done(scene.recover(&["--id=r2", "--from=backup", &archive]));
+    done(scene.recover(&["--resume=r2", "--from=backup", &archive]));
     fs::remove_dir_all(gone.data_dir.with_added_extension("fenced-r2")).unwrap();
     gone.end();
     fs::remove_dir_all(&gone.data_dir).unwrap();

@@ -91,7 +91,8 @@ fn the_other_members_are_found_and_the_leader_promotes() {
             format!("'--listen-client-urls={}', '--initial-cluster={members}'", host.client_url);
         let pod = format!("kind: Pod\nspec: {{containers: [{{command: [etcd, {flags}]}}]}}");
         std::fs::write(&manifest, pod).unwrap();
-        let mut command = rekindle(["replace", "--yes", "--user=root:right", "--catch-up=30s"]);
+        let mut command =
+            rekindle(["replace", "--yes", "--user=root:right", "--catch-up-timeout=30s"]);
         command.arg(format!("--from-manifest={}", manifest.display()));
         command.args(member(&hosts, host).iter().filter(|flag| !flag.starts_with("--endpoints")));
         command

@@ -1,6 +1,6 @@
 //! Tests that a member which does not answer is not taken for one that is down.
 
-use crate::harness::{done, exits, failed, rekindle};
+use crate::harness::{done, exits, failed, protocol, rekindle};
 use crate::recovery::harness::member;
 use crate::recovery::preconditions::suggested;
 use crate::recovery::scene::Scene;
@@ -26,9 +26,9 @@ fn on_host(hosts: &Hosts, number: usize, words: &[&str]) -> Command {
 /// The proof that a host reports about its running member.
 fn proof(scene: &Scene, number: usize) -> Value {
     let config = scene.path(&format!("m{number}.yaml"));
-    let report = done(["--config", &config, "on-host", "look", "--id=test"]);
+    let report = done(["--config", &config, "on-host", "look", &protocol(), "--id=test"]);
     let report: Value = serde_json::from_str(&report).unwrap();
-    assert_eq!(report["runs"], true, "{report}");
+    assert_eq!(report["isRunning"], true, "{report}");
     report["proof"].clone()
 }
 

@@ -78,7 +78,7 @@ fn replace_leaves_no_empty_cluster_at_the_clients_address() {
         first.start
     );
     let stop = format!("--stop-command={}", first.stop);
-    let words = ["replace", "--yes", "--catch-up=5s"];
+    let words = ["replace", "--yes", "--catch-up-timeout=5s"];
     ends_with(1, command(&scene, first, &words, &[&founding, &stop]));
     assert!(!accepts_clients(first));
     assert!(first.data_dir.is_file(), "the empty cluster's data is fenced");
@@ -104,40 +104,11 @@ fn recover_stops_an_etcd_that_starts_without_the_restored_data() {
     let stop = format!("--stop-command={}", host.stop);
     ends_with(
         1,
-        command(&scene, host, &["recover", &archive, "--yes", "--id=r1"], &[&start, &stop]),
+        command(&scene, host, &["recover", &archive, "--yes", "--resume=r1"], &[&start, &stop]),
     );
     assert!(!accepts_clients(host));
-    done(scene.recover(&[&archive, "--id=r2"]));
+    done(scene.recover(&[&archive, "--resume=r2"]));
     scene.has(5);
-}
-
-#[test]
-fn recover_advises_only_flags_that_it_accepts() {
-    let scene = Scene::new(1);
-    scene.save();
-    let (host, archive) = (scene.hosts.host(0), scene.path("archive"));
-    // The running etcd occupies the peer URL, for which `restore` advises a flag.
-    let mut stage = rekindle(["on-host"]);
-    stage.args(member(&scene.hosts, host));
-    stage.args([
-        "stage",
-        "--id=r0",
-        "--from=a",
-        "--initial-cluster",
-        &host.initial(),
-        "--",
-        &archive,
-    ]);
-    let text = told(&stage.output().unwrap());
-    assert!(text.contains("stop etcd on every host") && !text.contains("--allow-live"), "{text}");
-
-    // A host with an older release.
-    let remedy = "what to do: free some space. You can also try --skip-space-check";
-    scene.instead("m0", "stage", &format!("echo 'error: full' >&2; echo '{remedy}' >&2; exit 4"));
-    let output = scene.run(&[&archive, "--allow-healthy-cluster", "--from=backup"]);
-    let text = String::from_utf8(output.stderr).unwrap();
-    let last = text.rsplit("what to do:").next().unwrap();
-    assert!(last.contains("free some space") && !last.contains("--skip-space-check"), "{text}");
 }
 
 #[test]

@@ -79,15 +79,6 @@ fn all_acknowledged_writes_are_recovered_without_etcd() {
     scene.hosts.host(2).lose();
     cut_off_the_last_write(&survivor.data_dir.join("member/wal"));
 
-    // An older binary does not report that it can replay.
-    scene.lie("m", "look", "s/\"replay\":/\"ignore\":/");
-    let refused = exits(4, scene.recover(&[])).all();
-    assert!(
-        refused.contains("needs an etcd binary to apply a WAL") && refused.contains("--etcd FILE"),
-        "{refused}"
-    );
-    fs::remove_file(scene.path("lie")).unwrap();
-
     let text = exits(0, scene.recover(&[])).all();
     assert!(text.contains(" will be applied"), "{text}");
     scene.has(20);
@@ -143,9 +134,9 @@ fn a_replay_by_etcd_must_reach_the_end_of_the_wal() {
         // It answers like the real one, but from another data directory.
         let other = format!("exec {etcd} \"$@\" --data-dir {}", scene.path("other"));
         let other = format!("--etcd={}", scene.script("other-etcd", &other));
-        let failure = exits(1, scene.recover(&["--from=m0", &other, "--id=r1"])).all();
+        let failure = exits(1, scene.recover(&["--from=m0", &other, "--resume=r1"])).all();
         assert!(failure.contains("a temporary etcd stopped at raft index"), "{failure}");
-        done(scene.recover(&["--from=m0", &format!("--etcd={etcd}"), "--id=r1"]));
+        done(scene.recover(&["--from=m0", &format!("--etcd={etcd}"), "--resume=r1"]));
         scene.has(5);
     }
 }

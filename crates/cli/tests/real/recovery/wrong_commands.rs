@@ -221,7 +221,7 @@ fn recover_first_member(scene: &Scene) -> (u64, u64) {
     done(rekindle(["save", &snapshot, "--endpoints", &scene.hosts.host(0).client_url]));
     scene.fill(5, 7);
     let before = served_by(&scene.hosts, 0);
-    let flags = ["--id=r1", "--host=here", "--from=backup", "--allow-healthy-cluster"];
+    let flags = ["--resume=r1", "--host=here", "--from=backup", "--allow-healthy-cluster"];
     done(recover(scene, &flags).arg(snapshot));
     before
 }

@@ -1,6 +1,6 @@
 //! Data directories that are mount points, and cannot be renamed.
 
-use crate::harness::rekindle;
+use crate::harness::{protocol, rekindle};
 use crate::restore::command::restore_alone;
 use crate::restore::directories::{check_is_restored, check_is_the_old_one, snapshot, stopped};
 use crate::restore::listing::{aside, listing, names};
@@ -67,6 +67,7 @@ fn a_member_with_a_mount_point_below_its_data_directory_is_not_fenced() {
             format!("--start-command={}", host.start),
             format!("--stop-command={}", host.stop),
             step.to_owned(),
+            protocol(),
             "--id=r1".to_owned(),
         ];
         with_mounts(&[&host.data_dir.join("member/wal")], words)

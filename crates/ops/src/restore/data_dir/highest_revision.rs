@@ -69,12 +69,11 @@ pub(super) fn known_revision(
     Ok(archived.max(replaced.unwrap_or_default()).max(facts.revision()))
 }
 
-/// The bump that a host with version 0.4 or earlier gives the source by default: 0 unless it is
-/// Kubernetes data. A host that must restore the same data as such a host requests this amount.
+/// The automatic bump if the source is Kubernetes data, and otherwise 0.
 ///
 /// # Errors
 /// The source is unusable, or the options conflict.
-pub fn bump_of_older_releases(context: &Context, options: &RestoreOptions) -> Result<u64, Failure> {
+pub fn kubernetes_only_bump(context: &Context, options: &RestoreOptions) -> Result<u64, Failure> {
     let source = open_source(context, options)?;
     let backend = source.backend()?;
     if !is_kubernetes(&source, &backend)? {

@@ -29,7 +29,7 @@ use crate::runtime::error::Failure;
 use crate::runtime::time;
 use crate::source::{AuthPolicy, Omission, Source, SourceKind, SourceOptions, at_rest};
 pub use copy::Original;
-pub use highest_revision::{bump_of_older_releases, highest_configured_revision};
+pub use highest_revision::{highest_configured_revision, kubernetes_only_bump};
 pub(crate) use history::CompactedSource;
 pub use history::KeepHistory;
 pub use kubernetes::{RESTART_ADVICE, RESTART_NODES_ADVICE, is_kubernetes};

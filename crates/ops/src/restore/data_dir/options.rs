@@ -169,7 +169,7 @@ pub struct SafetyCheckOptions {
     pub allow_live_peers: bool,
     /// Skip the check for free disk space. If the disk fills up, the existing data directory is
     /// unchanged.
-    #[arg(long = "skip-space-check", alias = "allow-little-space")]
+    #[arg(long = "skip-space-check")]
     pub skip_space_check: bool,
 }
 

@@ -133,20 +133,7 @@ pub(super) fn run(
     let target = live.endpoint();
     let has_objects = backup.iter().chain(&terminating).any(|state| state.name.is_some());
     let prefix = has_objects.then(|| decoder.prefix());
-    let mut plan = plan_title(&target, prefix) + &skipped_text(&left);
-    for step in &steps {
-        let (message, name) =
-            (if step.mod_revision == 0 { "create" } else { "update" }, printable(&step.state.key));
-        let lease = if has_lease(step.state, &current) {
-            " (without its lease, so the key will not expire)"
-        } else {
-            ""
-        };
-        plan += &format!("  {message}  {name}{lease}\n");
-    }
-    if steps.is_empty() {
-        plan += "nothing to restore\n";
-    }
+    let plan = plan_title(&target, prefix) + &skipped_text(&left) + &steps_text(&steps, &current);
     let items = steps.iter().map(|step| item_of(step, &current)).chain(skipped).collect();
     let mut report = Report { context, options, target, prefix, items, doubt };
     report.show_plan(&plan)?;
@@ -171,6 +158,22 @@ pub(super) fn run(
         result = result.and_then(|()| apply_writes(&mut report, (&live, &decoder), &steps));
     }
     report.finish(result.and_then(|()| check_present()))
+}
+
+fn steps_text(steps: &[KeyWrite<'_>], current: &Entries) -> String {
+    if steps.is_empty() {
+        return "nothing to restore\n".to_owned();
+    }
+    let line = |step: &KeyWrite<'_>| {
+        let action = if step.mod_revision == 0 { "create" } else { "update" };
+        let lease = if has_lease(step.state, current) {
+            " (without its lease, so the key will not expire)"
+        } else {
+            ""
+        };
+        format!("  {action}  {}{lease}\n", printable(&step.state.key))
+    };
+    steps.iter().map(line).collect()
 }
 
 fn value_of<'a>(entries: &'a Entries, key: &[u8]) -> Option<&'a [u8]> {

@@ -121,7 +121,7 @@ impl Failure {
         } = failure;
         let remedy = remedy.map(|text| {
             let advice = if remedy_parts.is_empty() {
-                advice::older_release::read(&text)
+                Advice::from(text)
             } else {
                 Advice::from_remedy_parts(remedy_parts)
             };

@@ -43,9 +43,7 @@ impl Executor<'_> {
             let is_hidden = |at: &usize| {
                 self.survey.member_of(*at).is_some_and(|it| it.state == MemberState::Unchecked)
             };
-            // A host that relays has already said what it sees.
-            let is_blind = cluster.id.is_none()
-                && (cluster.is_serving || self.survey.reports().any(|it| !it.features.relays));
+            let is_blind = cluster.id.is_none() && cluster.is_serving;
             let is_other = cluster.id.zip(expected.cluster).is_some_and(|(seen, it)| seen != it);
             let needs_reports =
                 (is_late && (is_blind || is_other)) || expected.serving.iter().any(is_hidden);
@@ -90,13 +88,14 @@ impl Executor<'_> {
     pub(super) fn timeout_failure(&mut self, why: &str, hosts: &[usize]) -> Failure {
         let mut hosts =
             if hosts.is_empty() { self.survey.select(|_| true) } else { hosts.to_vec() };
-        hosts.retain(|at| self.survey.hosts[*at].unit().is_some());
+        hosts.retain(|at| self.survey.hosts[*at].unit.is_some());
         // An outdated state is better than none.
         let _ = self.survey.update(self.world, &self.goal, &hosts);
         let units = hosts.iter().map(|at| &self.survey.hosts[*at]).fold(
             Advice::default(),
             |lines, host| {
-                let log = log_advice(host.unit().unwrap_or_default(), host.unit_state.clone());
+                let log =
+                    log_advice(host.unit.as_deref().unwrap_or_default(), host.unit_state.clone());
                 advice!(
                     lines,
                     format!("\n{}: ", host.host.name()),

@@ -27,7 +27,7 @@ impl Executor<'_> {
         if !self.has_released || !has_staged {
             return;
         }
-        let mut hosts = self.survey.select(|host| host.features.keeps_copies);
+        let mut hosts = self.survey.select(|_| true);
         hosts.retain(|at| !self.unreachable.lock().contains(at));
         let look = look_step(&self.goal, false);
         let reports =
@@ -59,7 +59,7 @@ impl Executor<'_> {
             let discarded = for_each(self.world, &same, |(at, copy)| {
                 self.change_host(
                     *at,
-                    HostChange::Step(HostStep::Discard { kept: copy.path.clone() }, None),
+                    HostChange::Step(HostStep::Discard { kept: copy.path.clone() }),
                 )
             });
             for failure in discarded.into_iter().filter_map(Result::err) {

@@ -6,7 +6,6 @@ use crate::engine::plan::Expected;
 use crate::engine::survey::SurveyedHost;
 use crate::engine::world::for_each;
 use crate::host::{EtcdExit, ExitWatch, full_disk_failure};
-use crate::member::HostStep;
 use crate::plan::members::is_quorum;
 use crate::remedy::Action;
 use rekindle_ops::runtime::error::Failure;
@@ -29,8 +28,7 @@ impl Executor<'_> {
     }
 
     fn last_exit(&self, at: usize) -> Option<EtcdExit> {
-        let host = &self.survey.hosts[at];
-        host.features.accepts(&HostStep::LastExit).then(|| self.world.last_exit(&host.host))?
+        self.world.last_exit(&self.survey.hosts[at].host)
     }
 
     fn since_start(&self) -> Duration {

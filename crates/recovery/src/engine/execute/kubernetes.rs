@@ -110,7 +110,7 @@ impl Executor<'_> {
         ))
     }
 
-    /// The reply of each of `hosts` to a step that older releases do not know.
+    /// The reply of each of `hosts` to a step. A failure does not affect the others.
     fn ask_each<T: DeserializeOwned + Send>(
         &self,
         hosts: &[usize],
@@ -119,10 +119,7 @@ impl Executor<'_> {
         for_each(self.world, hosts, |at| {
             let host = &self.survey.hosts[*at];
             let failure = |why| Failure::new(Code::Failed, format!("{}: {why}", host.host.name()));
-            if !host.features.accepts(step) {
-                return Err(failure("the rekindle version on that host is too old".to_owned()));
-            }
-            let change = HostChange::Step(step.clone(), None);
+            let change = HostChange::Step(step.clone());
             parse_reply(&self.change_host(*at, change)?)
                 .map_err(|error| failure(format!("invalid reply from `rekindle on-host`: {error}")))
         })

@@ -176,13 +176,6 @@ impl Executor<'_> {
             }
             if !host.is_running {
                 match self.run_on(&[at], None, |_| HostStep::Start { ready_timeout }) {
-                    // A released host does not report that an earlier recovery has left its member out.
-                    Err(failure)
-                        if failure.code == Code::Refused
-                            && !self.survey.hosts[at].features.relays =>
-                    {
-                        self.ui.info(&failure.message);
-                    }
                     Err(failure) if failure.code == Code::Failed => {
                         let exit = self.exit_since_start(at);
                         return Err(self.unknown_exit(at, exit.as_ref()).unwrap_or(failure));

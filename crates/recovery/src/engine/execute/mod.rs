@@ -16,7 +16,7 @@ pub(super) use rebuild::rebuild;
 
 use super::goal::{Goal, Intent, Statement};
 use super::plan::{Description, Expected, Kind, Objection, Outcome, Plan, Reason, Source, Step};
-use super::survey::{Survey, SurveyedHost};
+use super::survey::Survey;
 use super::world::{HostChange, Note, OnInterrupt, World, all_or_first_failure, for_each};
 use super::{Backup, RecoveryReport, decide};
 use crate::etcd_calls::MemberView;
@@ -32,7 +32,6 @@ use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls_in_lines;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -65,7 +64,7 @@ struct Executor<'a> {
     phase: Phase,
     /// The last step that this run completed on all hosts, or started on one.
     last_step: Option<String>,
-    /// The file that is sent to the hosts, and its label.
+    /// The file from which the hosts' data is built, if that is not the plan's source itself.
     transfer: Option<Backup>,
     /// The source that this run has begun to stage.
     origin: Option<Origin>,
@@ -337,28 +336,26 @@ impl Executor<'_> {
     fn fence(&mut self) -> Result<(), Failure> {
         const DONE: &str = "stopped etcd, and blocked it from starting until its data is ready";
         self.world.on_interrupt(OnInterrupt::RollBack);
-        let can_note = self.survey.is_backup_chosen(&self.goal)
-            && self.survey.reports().all(|it| it.features.relays);
-        let backup = self.survey.backup().filter(|backup| can_note && backup.kept.is_none());
+        let is_chosen = self.survey.is_backup_chosen(&self.goal);
+        let backup = self.survey.backup().filter(|backup| is_chosen && backup.kept.is_none());
         let chosen = backup.map(|backup| backup.name.to_string());
         let (point, participants) =
             (backup.and_then(Backup::exact_point), self.survey.initial_cluster());
-        let step = |(at, host): (usize, &SurveyedHost)| HostStep::Fence {
+        let step = |at| HostStep::Fence {
             id: self.goal.id.clone(),
             chosen: chosen.clone(),
-            point: point.clone().filter(|_| host.features.compares),
-            participants: host.features.compares.then(|| participants.clone()),
+            point: point.clone(),
+            participants: Some(participants.clone()),
             prepared: self.prepared.is_some(),
-            serving: host.features.keeps_copies
-                && !self.survey.cluster.is_split
+            serving: !self.survey.cluster.is_split
                 && self.survey.member_of(at).is_some_and(MemberView::is_serving),
         };
-        let steps: Vec<_> = self.survey.hosts.iter().enumerate().map(step).collect();
+        let steps: Vec<_> = (0..self.survey.hosts.len()).map(step).collect();
         let mut replies = Vec::new();
         for hosts in self.leader_last(self.survey.select(|_| true), |at| *at) {
             self.world.pause(Duration::ZERO)?;
             self.phase = Phase::Fenced;
-            replies.extend(self.run_on(&hosts, Some((DONE, None)), |at| steps[at].clone())?);
+            replies.extend(self.run_on(&hosts, Some(DONE), |at| steps[at].clone())?);
         }
         self.last_step =
             Some(format!("last step that all hosts completed before the error: {DONE}"));
@@ -380,7 +377,7 @@ impl Executor<'_> {
         let release = |(at, then): &(usize, StateAfterUndo)| {
             let host = &self.survey.hosts[*at].host;
             let step = HostStep::Undo { id: self.goal.id.clone(), then: *then };
-            self.change_host(*at, HostChange::Step(step, None))?;
+            self.change_host(*at, HostChange::Step(step))?;
             let done = match then {
                 // The start is asynchronous, and may still fail.
                 StateAfterUndo::Started => "starting etcd",
@@ -406,7 +403,7 @@ impl Executor<'_> {
     }
 
     /// Changes the host at index `at`, and notes whether it has answered.
-    fn change_host(&self, at: usize, change: HostChange<'_>) -> Result<Vec<u8>, Failure> {
+    fn change_host(&self, at: usize, change: HostChange) -> Result<Vec<u8>, Failure> {
         let reply = self.world.change_host(&Permit(()), &self.survey.hosts[at].host, change);
         if reply.as_ref().is_err_and(|failure| failure.kind == FailureKind::HostUnreachable) {
             self.unreachable.lock().insert(at);
@@ -416,34 +413,21 @@ impl Executor<'_> {
         reply
     }
 
-    /// Runs a step on these hosts at the same time. Waits for all, then returns the first failure.
+    /// Runs a step on these hosts at the same time, and prints `done` for each that succeeds. Waits for
+    /// all, then returns the first failure.
     fn run_on(
         &self,
         hosts: &[usize],
-        report: Option<(&str, Option<&Path>)>,
+        done: Option<&str>,
         step: impl Fn(usize) -> HostStep + Sync,
     ) -> Result<Vec<Vec<u8>>, Failure> {
         let replies = for_each(self.world, hosts, |at| {
             let host = &self.survey.hosts[*at].host;
-            let change = HostChange::Step(step(*at), report.and_then(|(_, input)| input));
-            let reply = self.change_host(*at, change)?;
-            report.inspect(|(done, _)| self.ui.info(format!("{}: {done}", host.name())));
+            let reply = self.change_host(*at, HostChange::Step(step(*at)))?;
+            done.inspect(|done| self.ui.info(format!("{}: {done}", host.name())));
             Ok(reply)
         });
         all_or_first_failure(self.ui, replies)
-    }
-
-    /// Runs a step on all hosts, and prints `done` for each that succeeds.
-    fn run_on_all(
-        &mut self,
-        done: &str,
-        step: impl Fn(usize) -> HostStep + Sync,
-        input: Option<&Path>,
-    ) -> Result<Vec<Vec<u8>>, Failure> {
-        let replies = self.run_on(&self.survey.select(|_| true), Some((done, input)), step)?;
-        self.last_step =
-            Some(format!("last step that all hosts completed before the error: {done}"));
-        Ok(replies)
     }
 
     /// Restarts the members that were stopped for a plan that is not executed.

@@ -141,7 +141,7 @@ impl Rebuild<'_> {
         for new in plan.survey.hosts.iter().filter(|new| plan.survey.old_host(new).is_static_pod())
         {
             let finish = HostStep::Finish { id: plan.choices.id.clone() };
-            self.world.change_host(&Permit(()), &new.host, HostChange::Step(finish, None))?;
+            self.world.change_host(&Permit(()), &new.host, HostChange::Step(finish))?;
         }
         self.accept_members(report)
     }

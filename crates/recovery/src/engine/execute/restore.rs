@@ -9,9 +9,7 @@ use crate::member::built::Stopped;
 use crate::member::copies::Origin;
 use crate::member::framing::parse_reply;
 use crate::member::history::HistoryRequest;
-use crate::member::{
-    HostStep, MemberIdentity, StageOptions, StagedSummary, StateAfterUndo, StepRestore,
-};
+use crate::member::{HostStep, MemberIdentity, StagedSummary, StateAfterUndo};
 use rekindle_archive::ancestry::RecordSample;
 use rekindle_etcd::Revision;
 use rekindle_etcd::restore::bump_above;
@@ -122,75 +120,42 @@ impl Executor<'_> {
         let source = self.fetch_source(plan)?;
         let transfer = self.transfer.take();
         let file = transfer.as_ref().unwrap_or(&source).file.clone();
-        let (options, is_built) = (&self.goal.options, self.survey.builds_database());
-        let mut restore = if is_built {
-            source.transfer_options(options, self.survey.reports())
-        } else {
-            source.host_options(options, self.survey.reports())
-        };
+        let options = &self.goal.options;
+        let mut restore = source.transfer_options(options, self.survey.reports());
         if transfer.is_some() && source.is_archive() {
-            // The file is compacted already. A host gets nothing that names the archive or its keys.
+            // The file is compacted already, and needs no key.
             let RestoreOptions { mut revisions, checks, copy, .. } = restore;
             revisions.compact_revision = None;
             restore = RestoreOptions { revisions, checks, copy, ..RestoreOptions::default() };
         }
-        // All hosts get the same value, so that they bump the revision by the same amount.
         let on_disks =
             self.survey.reports().filter_map(|it| it.data.as_ref()).map(|data| data.revision);
         let highest = on_disks.fold(source.highest_revision.max(highest), i64::max);
         restore.revisions.highest_revision = Some(highest);
-        if options.bump_revision.is_none() {
-            if self.goal.is_from_older_release && source.is_kubernetes == Some(false) {
-                // A resumed recovery keeps the plan that the user has confirmed.
-                restore.revisions.set_bump(0);
-            } else if !is_built {
-                restore.revisions.set_bump(automatic_bump(source.revision, highest));
-            }
+        let is_unbumped = self.goal.bumps_only_kubernetes && source.is_kubernetes == Some(false);
+        if is_unbumped && options.bump_revision.is_none() {
+            // A resumed recovery keeps the plan that the user has confirmed.
+            restore.revisions.set_bump(0);
         }
         let origin = self.origin_of(plan, transfer.as_ref().unwrap_or(&source))?;
-        let origin = serde_json::to_string(self.origin.insert(origin)).ok();
-        let origins: Vec<_> = self
-            .survey
-            .reports()
-            .map(|it| origin.clone().filter(|_| it.features.keeps_copies))
-            .collect();
-        self.discard_staged_copies();
-        let id = self.goal.id.clone();
-        let replies = if is_built {
-            restore.source = file.or(restore.source);
-            restore.target.name = self.survey.reports().next().map(|it| it.name.clone());
-            restore.target.initial_cluster = Some(self.survey.initial_cluster());
-            restore.target.initial_cluster_token = Some(id);
-            restore.target.member_token = self.survey.member_token().map(str::to_owned);
-            let beside_etcd = self.phase == Phase::Prepared;
-            let step = |origin| {
-                let options = StageOptions { built: true, beside_etcd, origin };
-                self.stage_step(&source.name, options, RestoreOptions::default())
-            };
-            let hosts = self.survey.hosts.iter().map(|it| &it.host);
-            let steps: Vec<_> = hosts.zip(origins.into_iter().map(step)).collect();
-            let replies = self.world.build_on(&Permit(()), &steps, &restore)?;
-            steps.iter().for_each(|(host, _)| self.ui.info(format!("{}: {DONE}", host.name())));
-            self.last_step =
-                Some(format!("last step that all hosts completed before the error: {DONE}"));
-            replies
-        } else {
-            if let Some(file) = file.as_deref() {
-                let receive = HostStep::Receive { id };
-                self.run_on_all(
-                    "received the database to restore",
-                    |_| receive.clone(),
-                    Some(file),
-                )?;
-            }
-            drop(transfer);
-            let step = |origin| {
-                let options = StageOptions { origin, ..StageOptions::default() };
-                self.stage_step(&source.name, options, restore.clone())
-            };
-            let steps: Vec<_> = origins.into_iter().map(step).collect();
-            self.run_on_all(DONE, |at| steps[at].clone(), None)?
+        let step = HostStep::Stage {
+            id: self.goal.id.clone(),
+            from: source.name.to_string(),
+            initial_cluster: self.survey.initial_cluster(),
+            origin: serde_json::to_string(self.origin.insert(origin)).unwrap_or_default(),
+            beside_etcd: self.phase == Phase::Prepared,
         };
+        self.discard_staged_copies();
+        restore.source = file.or(restore.source);
+        restore.target.name = self.survey.reports().next().map(|it| it.name.clone());
+        restore.target.initial_cluster = Some(self.survey.initial_cluster());
+        restore.target.initial_cluster_token = Some(self.goal.id.clone());
+        restore.target.member_token = self.survey.member_token().map(str::to_owned);
+        let hosts = Vec::from_iter(self.survey.hosts.iter().map(|it| &it.host));
+        let replies = self.world.build_on(&Permit(()), &hosts, &step, &restore)?;
+        hosts.iter().for_each(|host| self.ui.info(format!("{}: {DONE}", host.name())));
+        self.last_step =
+            Some(format!("last step that all hosts completed before the error: {DONE}"));
         self.staged = Some(only_summary(&replies)?);
         self.world.pause(Duration::ZERO)
     }
@@ -248,12 +213,6 @@ impl Executor<'_> {
         }
     }
 
-    fn stage_step(&self, from: &str, options: StageOptions, restore: RestoreOptions) -> HostStep {
-        let (id, initial_cluster) = (self.goal.id.clone(), self.survey.initial_cluster());
-        let (from, restore) = (from.to_owned(), StepRestore(Box::new(restore)));
-        HostStep::Stage { id, from, initial_cluster, options, restore }
-    }
-
     /// Moves the restored data into place, and starts the members. Sets the expected cluster and revision.
     pub(super) fn activate(
         &mut self,
@@ -266,26 +225,26 @@ impl Executor<'_> {
         }
         self.world.on_interrupt(OnInterrupt::Finish);
         self.phase = Phase::Activated;
-        let first_activated = hosts.iter().find(|at| self.survey.hosts[**at].is_activated);
-        if let Some(at) = first_activated.filter(|_| self.staged.is_none()) {
-            // Such a host replies with the summary that it has stored.
-            let from = self.survey.restored_from().unwrap_or_default();
-            let step = self.stage_step(from, StageOptions::default(), RestoreOptions::default());
-            self.staged = Some(only_summary(&self.run_on(&[*at], None, |_| step.clone())?)?);
+        let activated = hosts.iter().map(|at| &self.survey.hosts[*at]).find(|it| it.is_activated);
+        if let Some(host) = activated.filter(|_| self.staged.is_none()) {
+            let lost = || {
+                let message = format!("{}: the record of this recovery is incomplete", host.name);
+                Failure::new(Code::BadData, message)
+            };
+            self.staged = Some(host.summary.clone().ok_or_else(lost)?);
         }
         let done = if hosts.iter().all(|at| self.survey.hosts[*at].is_activated) {
             "etcd is running with the restored data"
         } else {
             "moved the restored data into place and started etcd"
         };
-        let replies = self.run_on(hosts, Some((done, None)), |_| HostStep::Open {
+        let replies = self.run_on(hosts, Some(done), |_| HostStep::Open {
             id: self.goal.id.clone(),
             initial_cluster: self.survey.initial_cluster(),
             ready_timeout: self.goal.options.ready_timeout,
         })?;
         self.last_step =
             Some(format!("last step that all hosts completed before the error: {done}"));
-        // A host with release 474910f does not report the cluster that it has started.
         let started = replies.iter().find_map(|reply| parse_reply::<MemberIdentity>(reply).ok());
         expected.cluster = expected.cluster.or(started.map(|member| member.cluster));
         expected.revision =
@@ -308,7 +267,6 @@ fn automatic_bump(own: i64, highest: i64) -> u64 {
 fn parse_replies<T: DeserializeOwned>(replies: &[Vec<u8>]) -> Result<Vec<T>, Failure> {
     replies.iter().map(|reply| parse_reply(reply)).collect::<Result<_, _>>().map_err(|error| {
         Failure::new(Code::Failed, format!("invalid reply from `rekindle on-host`: {error}"))
-            .remedy("install the same version of rekindle on all hosts")
     })
 }
 

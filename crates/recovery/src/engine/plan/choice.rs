@@ -166,7 +166,7 @@ impl Planner<'_> {
 
     /// Whether the side is a member that has started empty, as a cluster of its own.
     fn is_founded_alone(&self, side: &Side) -> bool {
-        side.data.has_started_empty() && self.survey.hosts[side.at].has_always_been_alone()
+        side.data.has_started_empty() && self.survey.hosts[side.at].is_founded_alone
     }
 
     /// Whether the hosts with the side's log are a quorum of its voters, and so could accept writes.
@@ -249,7 +249,7 @@ impl Planner<'_> {
         if kept.can_start() {
             // A restore gives up writes on purpose, and a minority has accepted none since.
             return Ok(!kept.data.has_started_empty()
-                && !survey.hosts[side.at].may_succeed(kept.data.cluster)
+                && !survey.hosts[side.at].predecessors.contains(&kept.data.cluster)
                 && (side.data.voters.len() == 1 || !self.is_own_quorum(side)));
         }
         let is_emptied = side.data.has_started_empty()
@@ -307,12 +307,8 @@ impl Planner<'_> {
             Relation::Unknown if needs_proof => (
                 Reason::NotProvenNewer,
                 format!(
-                    "cannot tell whether {name} is newer than the backup: {}",
-                    if host.features.compares {
-                        "the revisions needed to compare them are compacted or unreadable"
-                    } else {
-                        "that member's host has an older release of Rekindle"
-                    }
+                    "cannot tell whether {name} is newer than the backup: the revisions needed to \
+                     compare them are compacted or unreadable"
                 ),
             ),
             _ => return Ok(()),

@@ -62,12 +62,12 @@ impl Planner<'_> {
         // excluded members have accepted since.
         let other = cluster.id.filter(|id| *id != own.cluster);
         // The archive also expects the predecessor of restored data after a rollback that missed this host.
-        let is_given_up = other.is_some_and(|id| !host.may_succeed(id))
-            && host.data.as_ref().is_none_or(|data| data.restored != Some(true))
+        let is_given_up = other.is_some_and(|id| !host.predecessors.contains(&id))
+            && host.data.as_ref().is_none_or(|data| !data.restored)
             && self.is_true(Question::Succeeded { cluster: own.cluster, by: other })?;
         let restored = other.filter(|_| cluster.is_restored || is_given_up);
         let excluded = own.voters.saturating_sub(cluster.voters().count());
-        if restored.is_some_and(|id| !host.may_succeed(id))
+        if restored.is_some_and(|id| !host.predecessors.contains(&id))
             && !(may_serve && is_quorum(excluded, own.voters))
         {
             return Ok(None);
@@ -89,13 +89,11 @@ impl Planner<'_> {
         {
             return Ok(Some(self.higher_revision(host, revision, present)));
         }
-        let has_left = host.has_always_been_alone() && cluster.members.len() > 1;
+        let has_left = host.is_founded_alone && cluster.members.len() > 1;
         if revision <= 1 || host.has_corrupt_data() || has_left {
             return Ok(None);
         }
-        // A released host does not report its writes.
-        let is_unknown = !host.features.relays && Some(own.cluster) != cluster.id;
-        if is_unknown || self.has_forked(at)? {
+        if self.has_forked(at)? {
             return Ok(Some(self.other_history(host, FORKED)));
         }
         if host.writes.is_empty() {

@@ -107,8 +107,7 @@ impl Planner<'_> {
     /// The largest loss of the restored data. The old data may have several histories, and any may return.
     fn rollback_losses(&self) -> Result<Vec<Loss>, Stop> {
         let survey = self.survey;
-        let old =
-            self.longest(survey.select(|host| host.is_activated && !self.lacks_old_data(host)));
+        let old = self.longest(survey.select(|host| host.is_activated && !host.lacks_old_data()));
         let restored = survey.select(|host| {
             let has_joined =
                 host.evidence().is_some_and(|own| Some(own.cluster) == survey.restored_cluster());

@@ -58,7 +58,7 @@ impl Planner<'_> {
         let must_stop = |at: &&usize| {
             let host = &survey.hosts[**at];
             let can_found = host.fault_kind() == Some(FailureKind::NotFound)
-                && host.empty_start != Some(EmptyStart::Joins)
+                && host.empty_start != EmptyStart::Joins
                 && host.fenced_by.is_none()
                 && host.was_running.is_none();
             can_found || (host.is_running && survey.is_stray(host))

@@ -7,6 +7,7 @@ mod api_servers;
 mod choice;
 mod description;
 mod discard;
+mod incompatible;
 mod json;
 mod loss;
 mod membership;
@@ -38,6 +39,7 @@ pub(super) use outcome::{Expected, Match};
 pub(super) use reason::Reason;
 pub(super) use refusal::{Objection, Refusal, still_down};
 use rekindle_ops::runtime::error::Failure;
+use rekindle_protocol::exit::Code;
 #[cfg(test)]
 pub(crate) use rules::{DISABLED_RULE, rule_names};
 use std::ops::Deref;
@@ -194,6 +196,10 @@ impl<'a> Planner<'a> {
     /// `shown` gets the draft that a refusal is about, if the user should see it.
     fn decide(self, shown: &mut Option<Draft>) -> Result<Draft, Stop> {
         self.ensure_no_rebuild_waits()?;
+        if matches!(self.goal.intent, Intent::Recover | Intent::Rollback) {
+            let may_repair = self.goal.intent == Intent::Recover && !self.survey.is_activated();
+            self.ensure_compatible(|host| !(may_repair && self.is_healthy(host)))?;
+        }
         let needs_consent = !self.goal.options.allow_healthy_cluster
             && matches!(self.goal.intent, Intent::Recover | Intent::Rollback)
             && (self.goal.intent == Intent::Rollback) == self.survey.is_activated();
@@ -208,6 +214,7 @@ impl<'a> Planner<'a> {
             Intent::Recover => match self.repair_if_serving()? {
                 Some(repair) => repair,
                 None => {
+                    self.ensure_compatible(|_| true)?;
                     // What holds for every source is checked before any etcd is stopped.
                     let inspection = self.inspection();
                     rules::check(self, &inspection)?;
@@ -238,14 +245,17 @@ impl<'a> Planner<'a> {
 
     /// The answer to a question. A failure to get it, or a host's refusal, is an objection.
     fn ask(&self, question: Question) -> Result<&'a Answer, Stop> {
-        let objection = match self.answer(question)? {
-            Ok(Answer::ForcesNewCluster(failure)) => {
-                Objection::new(Reason::ForcesNewCluster, (**failure).clone())
+        let forces = |at: &usize| self.survey.hosts[*at].forces_new_cluster.is_some();
+        let reason = match &question {
+            Question::Settings { hosts, .. } if hosts.iter().any(forces) => {
+                Reason::ForcesNewCluster
             }
-            Ok(answer) => return Ok(answer),
-            Err(failure) => Objection::passed_on(failure.clone()),
+            _ => Reason::PassedOn,
         };
-        Err(objection.into())
+        self.answer(question)?.map_err(|failure| {
+            let reason = if failure.code == Code::Refused { reason } else { Reason::PassedOn };
+            Objection::new(reason, failure.clone()).into()
+        })
     }
 
     fn is_true(&self, question: Question) -> Result<bool, Stop> {

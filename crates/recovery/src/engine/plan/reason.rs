@@ -21,6 +21,8 @@ reasons! {
     PassedOn,
     /// Kubernetes's controllers wait for a rebuild that has not finished.
     UnfinishedRebuild,
+    /// A host lacks Rekindle, or has a version with another protocol.
+    IncompatibleHost,
 
     // The source.
     /// `--from backup` has no backup.
@@ -159,8 +161,6 @@ reasons! {
     // Feasible to the end.
     /// Running members lack a leader, and their peer ports are closed.
     PeerPortsBlocked,
-    /// A host's release does not support `--compact`.
-    CannotCompact,
     /// `--compact` is given, but nothing would be restored.
     CompactWithoutRestore,
     /// The API server could not decrypt the restored values.

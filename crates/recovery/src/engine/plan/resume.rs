@@ -47,7 +47,7 @@ impl Planner<'_> {
         if !host.is_activated {
             return host.restored_from.is_some();
         }
-        // A released host reports neither.
+        // Both are unknown if this run has put the data in place.
         let is_member = host.contents.is_none_or(|it| matches!(it, DataDirState::Member(_)));
         is_member
             && host.restored_cluster.is_none_or(|own| Some(own) == self.survey.restored_cluster())

@@ -3,7 +3,7 @@
 use super::{Draft, Expected, Kind, Objection, Planner, Reason, Step, Stop};
 use crate::engine::survey::{Survey, SurveyedHost};
 use crate::etcd_calls::MemberView;
-use crate::member::{HostStep, StateAfterUndo};
+use crate::member::StateAfterUndo;
 use crate::plan::members::is_quorum;
 use crate::plan::recover::Voter;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
@@ -36,8 +36,7 @@ impl Planner<'_> {
         let voters = survey.restored_voters();
         let is_member =
             |host: &SurveyedHost| voters.iter().any(|it| it.has_any_url(&host.peer_urls));
-        let returns =
-            |host: &SurveyedHost| host.was_running.is_some() && !self.lacks_old_data(host);
+        let returns = |host: &SurveyedHost| host.was_running.is_some() && !host.lacks_old_data();
         // In this order, no old cluster gets a quorum while the restored one has one: the members of the
         // restored cluster first, and among them those whose old cluster is the largest.
         let mut groups = BTreeMap::<_, Vec<_>>::new();
@@ -64,8 +63,7 @@ impl Planner<'_> {
         if has_clients_ahead
             && survey.hosts.iter().any(|host| host.is_activated && is_kubernetes(host))
         {
-            let able = survey.select(|host| host.features.accepts(&HostStep::RestartKubelet));
-            steps.push(Step::RestartKubelets(able));
+            steps.push(Step::RestartKubelets(survey.select(|_| true)));
         }
         Ok(Draft::new(
             Kind::Rollback,
@@ -86,7 +84,7 @@ impl Planner<'_> {
     pub(super) fn restore_old_data(&self) -> Option<Advice> {
         let Self { survey, goal } = *self;
         let kept = survey
-            .select(|host| host.is_activated && host.fault.is_none() && !self.lacks_old_data(host));
+            .select(|host| host.is_activated && host.fault.is_none() && !host.lacks_old_data());
         let host = &survey.hosts[*survey.histories(kept).first()?.first()?];
         let command = goal.same_hosts().location(host.set_aside.display());
         let command = command.arg("--allow-healthy-cluster");
@@ -200,17 +198,7 @@ impl Planner<'_> {
                 Some(own.cluster) == cluster || (host.is_alone() && is_listed())
             });
         let is_stray = || host.is_running && host.is_founded_alone && self.has_rival(host);
-        self.lacks_old_data(host)
+        host.lacks_old_data()
             || (host.was_running.is_none() && host.fenced_by.is_none() && (is_member || is_stray()))
-    }
-
-    /// Whether the data that the recovery moved aside on this host has been deleted.
-    pub(super) fn lacks_old_data(&self, host: &SurveyedHost) -> bool {
-        // A released host then reports the data in place as the old data.
-        let shows_restored = || {
-            host.data.as_ref().is_some_and(|it| Some(it.cluster) == self.survey.restored_cluster())
-        };
-        host.is_activated
-            && host.restored.as_ref().map_or_else(shows_restored, |it| it.lacks_old_data)
     }
 }

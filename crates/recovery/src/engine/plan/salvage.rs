@@ -45,14 +45,14 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The hosts with corrupt data that can salvage it, the most advanced first.
+    /// The hosts with corrupt data that can be salvaged, the most advanced first.
     fn salvageable(&self) -> Vec<usize> {
         let mut corrupt = self.survey.select(|host| {
             let is_corrupt = matches!(
                 host.fault_kind(),
                 Some(FailureKind::CorruptDatabase | FailureKind::CorruptWal)
             );
-            host.features.frames && !host.is_running && is_corrupt
+            !host.is_running && is_corrupt
         });
         corrupt.sort_by_key(|at| {
             std::cmp::Reverse(self.survey.hosts[*at].data.as_ref().map(|it| it.revision))

@@ -134,8 +134,7 @@ impl Planner<'_> {
                 !host.has_moved && (voters.is_empty() || voters.iter().any(|voter| host.has(voter)))
             });
         }
-        let is_certain =
-            newest.is_some_and(|it| it.changes == 0 && it.alternatives.as_deref() == Some(&[]));
+        let is_certain = newest.is_some_and(|it| it.changes == 0 && it.alternatives.is_empty());
         let mut listed = survey.absent(voters);
         listed.retain(|voter| is_certain && !goal.is_excluded(voter));
         let expected = Expected {

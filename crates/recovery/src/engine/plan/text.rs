@@ -173,12 +173,6 @@ impl Planner<'_> {
             )
             .into()
         }));
-        if survey.backup().is_some_and(|backup| backup.compact_revision.is_some()) {
-            let old = self.cannot_compact();
-            warnings.extend(old.map(|why| {
-                format!("{why}. All key versions since the base backup will be restored").into()
-            }));
-        }
         warnings.extend(self.unfinished_rebuild_warning().map(Description::from));
         warnings.extend(self.salvage_warnings().into_iter().map(Description::from));
         warnings
@@ -342,7 +336,7 @@ impl Planner<'_> {
                 self.hosts_text(None) + claim + "\n" + wal + self.backup_loss(draft, backup)
             }
         };
-        if goal.options.bump_revision.is_none() && !goal.is_from_older_release {
+        if goal.options.bump_revision.is_none() && !goal.bumps_only_kubernetes {
             text += "  the revision will be bumped (increased), so that clients that watch keys reload \
                  their data\n";
         }

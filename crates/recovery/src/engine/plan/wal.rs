@@ -131,7 +131,6 @@ impl Planner<'_> {
 }
 
 impl UnappliedWal {
-    /// `replay` is `None` for a host with an older binary.
     fn new(
         source_name: &str,
         entries: u64,
@@ -142,13 +141,7 @@ impl UnappliedWal {
             Some(ReplayReport { not_applied, stop, .. }) => {
                 stop.clone().map(|reason| Rest { entries: *not_applied, reason })
             }
-            None => Some(Rest {
-                entries,
-                reason:
-                    "the member's host has an older Rekindle release, which needs an etcd binary \
-                     to apply a WAL"
-                        .to_owned(),
-            }),
+            None => Some(Rest { entries, reason: "the WAL cannot be replayed".to_owned() }),
         };
         let etcd = etcd.filter(|_| rest.is_some());
         (entries > 0).then(|| Self { entries, source_name: source_name.to_owned(), rest, etcd })

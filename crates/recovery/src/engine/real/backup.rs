@@ -5,10 +5,9 @@ use crate::engine::backup::{Backup, SourceDataDir};
 use crate::member::restore_source::{exact_point, storage_for_restore};
 use crate::member::{BackupLabel, ReplayReport, VotersAt, evidence};
 use rekindle_archive::points::Selector;
-use rekindle_etcd::Revision;
 use rekindle_ops::restore::data_dir::{
-    KeepHistory, Original, RestoreOptions, highest_configured_revision, is_kubernetes,
-    later_changes, max_database_size,
+    Original, RestoreOptions, highest_configured_revision, is_kubernetes, later_changes,
+    max_database_size,
 };
 use rekindle_ops::restore::opening::{JournalUse, open_for_restore};
 use rekindle_ops::runtime::context::Context;
@@ -127,9 +126,6 @@ impl Backup {
                 is_explicit: names_point(context, options)?,
                 time: Some(time),
                 later_changes: later_changes::describe(context, base),
-                compact_revision: KeepHistory::AsInCluster
-                    .compact_revision(&source, &facts)?
-                    .map(Revision::get),
                 restore: archive_restore_options(options, location, base),
                 point: Some(Arc::new(source)),
                 ..common

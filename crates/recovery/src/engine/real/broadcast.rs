@@ -19,7 +19,8 @@ const PIPE_BYTES: usize = 1 << 20;
 /// Builds the database of `restore` as the input of each host's step, and returns the replies.
 pub(super) fn build_on(
     context: &Context,
-    hosts: &[(Arc<Transport>, &HostStep)],
+    hosts: &[Arc<Transport>],
+    step: &HostStep,
     restore: &RestoreOptions,
 ) -> Result<Vec<Vec<u8>>, Failure> {
     let failed = |error| Failure::new(Code::Failed, format!("cannot send the database: {error}"));
@@ -32,10 +33,10 @@ pub(super) fn build_on(
     let activities: Vec<_> = hosts.iter().map(|_| Activity::new()).collect();
     activities.iter().for_each(Activity::await_input);
     std::thread::scope(|threads| {
-        let run = |(((host, step), activity), input): (_, io::PipeReader)| {
+        let run = |((host, activity), input): (_, io::PipeReader)| {
             threads.spawn(move || Transport::run_with(host, step, input.into(), activity))
         };
-        let hosts = hosts.iter().map(|(host, step)| (&**host, *step)).zip(&activities);
+        let hosts = hosts.iter().map(|host| &**host).zip(&activities);
         let steps: Vec<_> = hosts.zip(readers).map(run).collect();
         let mut output = AllHosts { pipes, activities: &activities, closed: None };
         let sent = Sender::start(&mut output).map_err(failed).and_then(|sender| {

@@ -31,15 +31,14 @@ impl Deadlines {
         expects_heartbeats: bool,
     ) -> Self {
         // These work on a whole database, and may print nothing until they are done.
-        let is_long = step.is_none_or(|step| match step {
-            HostStep::Stage { options, .. } => !options.built,
-            HostStep::Deliver
-            | HostStep::Read { .. }
-            | HostStep::Measure { .. }
-            | HostStep::Send { .. }
-            | HostStep::Salvage { .. }
-            | HostStep::Receive { .. } => true,
-            _ => false,
+        let is_long = step.is_none_or(|step| {
+            matches!(
+                step,
+                HostStep::Deliver
+                    | HostStep::Measure { .. }
+                    | HostStep::Send { .. }
+                    | HostStep::Salvage { .. }
+            )
         });
         let work = if is_long { STALL_TIMEOUT + CATCH_UP_TIMEOUT } else { STALL_TIMEOUT };
         Self {

@@ -5,6 +5,7 @@ mod archives;
 mod backup;
 mod broadcast;
 mod deadlines;
+mod install;
 mod interrupts;
 mod new_hosts;
 mod peers;
@@ -158,14 +159,15 @@ impl RealWorld {
             return Self::replace(&self.context, goal).map(drop);
         }
         let transport = self.transport(host);
-        // Every release knows these names of the flags.
         let mut args = vec![
             format!("--endpoints={endpoints}"),
-            format!("--serves-within={}ms", self.options.ready_timeout.as_millis()),
+            format!("--ready-timeout={}ms", self.options.ready_timeout.as_millis()),
+            "--accept-loss".to_owned(),
             "--yes".to_owned(),
         ];
-        args.extend(self.catch_up_timeout.map(|it| format!("--catch-up={}ms", it.as_millis())));
-        args.extend(transport.relays().then(|| "--accept-loss".to_owned()));
+        args.extend(
+            self.catch_up_timeout.map(|it| format!("--catch-up-timeout={}ms", it.as_millis())),
+        );
         match transport.replace(&args) {
             // The member was replaced. The coordinator checks the API servers when all members are.
             Err(failure) if failure.kind == FailureKind::KubernetesNotReady => Ok(()),
@@ -213,19 +215,14 @@ impl World for RealWorld {
             }
             HostStep::Compare { .. } => self.transport(host).run_json(step),
             HostStep::Echo => self.transport(host).check_binary_data().map(|()| Vec::new()),
-            HostStep::Read { .. } | HostStep::Measure { .. } | HostStep::Deliver => {
-                self.transport(host).run(step, None).map(|_| Vec::new())
+            HostStep::Measure { .. } | HostStep::Deliver => {
+                self.transport(host).run(step).map(|_| Vec::new())
             }
             _ => Err(Failure::new(Code::Failed, "internal error: that step would change the host")),
         }
     }
 
-    fn change_host(
-        &self,
-        _: &Permit,
-        host: &Host,
-        change: HostChange<'_>,
-    ) -> Result<Vec<u8>, Failure> {
+    fn change_host(&self, _: &Permit, host: &Host, change: HostChange) -> Result<Vec<u8>, Failure> {
         let joiner = || {
             Ok::<_, Failure>(Joiner {
                 local: self.own_member()?,
@@ -234,14 +231,14 @@ impl World for RealWorld {
             })
         };
         match change {
-            HostChange::Step(HostStep::Finish { .. }, _) if self.routes.is_none() => {
+            HostChange::Step(HostStep::Finish { .. }) if self.routes.is_none() => {
                 self.own_member()?.finish()?;
             }
-            HostChange::Step(HostStep::Readyz { ready_timeout }, _) if self.routes.is_none() => {
+            HostChange::Step(HostStep::Readyz { ready_timeout }) if self.routes.is_none() => {
                 let found = wait_until_ready(&self.calls, &self.own_member()?.host, ready_timeout)?;
                 return Ok(serde_json::to_vec(&found).unwrap_or_default());
             }
-            HostChange::Step(step, input) => return self.transport(host).run(&step, input),
+            HostChange::Step(step) => return self.transport(host).run(&step),
             HostChange::Replace(client_urls) => self.replace_on(host, &client_urls)?,
             HostChange::SetAside => {
                 self.volume.iter().try_for_each(|volume| volume.prepare_fence())?;
@@ -263,11 +260,12 @@ impl World for RealWorld {
     fn build_on(
         &self,
         _: &Permit,
-        steps: &[(&Host, HostStep)],
+        hosts: &[&Host],
+        step: &HostStep,
         restore: &RestoreOptions,
     ) -> Result<Vec<Vec<u8>>, Failure> {
-        let hosts: Vec<_> = steps.iter().map(|(host, step)| (self.transport(host), step)).collect();
-        broadcast::build_on(&self.context, &hosts, restore)
+        let hosts: Vec<_> = hosts.iter().map(|host| self.transport(host)).collect();
+        broadcast::build_on(&self.context, &hosts, step, restore)
     }
 
     fn is_listening(&self, peer_urls: &[String]) -> bool {

@@ -1,7 +1,7 @@
 //! The way to the hosts of a rebuild, which have no member yet.
 
 use super::RealWorld;
-use super::routes::{LocalSettings, Routes, forwarded_etcd};
+use super::routes::{LocalSettings, Routes, forwarded_etcd, no_command};
 use super::setup::{connect_to_members, etcdctl_for};
 use crate::engine::execute::Permit;
 use crate::engine::world::Host;
@@ -91,28 +91,11 @@ impl RealWorld {
         &self,
         target: &str,
     ) -> Result<(Host, Option<Progress>), Failure> {
-        const VERSION: &str = env!("CARGO_PKG_VERSION");
-        let transport = self.routes.as_ref().and_then(|routes| routes.first(target));
-        let transport = transport.ok_or_else(|| {
-            Failure::new(
-                Code::Failed,
-                format!(
-                    "{target}: no command is \
-                 available to connect to this host"
-                ),
-            )
-        })?;
-        let other = |version: &str| {
-            Failure::refused(format!("{}: Rekindle on that host has {version}", transport.name()))
-                .remedy("install this machine's rekindle binary on every host")
-        };
-        let Greeting { version, progress } = match transport.exchange(&Request::Greet) {
-            Err(failure) if failure.code == Code::Usage => return Err(other("an older version")),
-            greeting => greeting?,
-        };
-        if version != VERSION {
-            return Err(other(&format!("version {version} instead of {VERSION}")));
-        }
+        let routes = self.routes.as_ref().ok_or_else(|| no_command(target))?;
+        let transport = routes.first(target).ok_or_else(|| no_command(target))?;
+        let Greeting { progress } = transport
+            .exchange(&Request::Greet)
+            .map_err(|failure| routes.advise(target, failure))?;
         let mut transports = self.transports.lock();
         let host = transport.host(transports.len());
         transports.push(Arc::new(transport));

@@ -47,7 +47,7 @@ pub(crate) fn recall(
     };
     let recorded = Goal {
         was_serving: record.was_serving,
-        is_from_older_release: !record.bumps_all_data,
+        bumps_only_kubernetes: !record.bumps_all_data,
         ..Goal::default()
     };
     let config = absolute_config(context);
@@ -107,7 +107,7 @@ pub(super) fn store(context: &Context, goal: &Goal, given: &RecoverOptions) -> b
         args,
         source_label: options.interrupted.source_label.clone(),
         was_serving: goal.was_serving,
-        bumps_all_data: !goal.is_from_older_release,
+        bumps_all_data: !goal.bumps_only_kubernetes,
         given_source: earlier.map_or_else(|| given_source(given), |it| it.given_source),
     };
     let warn = |error: &std::io::Error| {

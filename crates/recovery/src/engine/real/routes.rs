@@ -1,6 +1,7 @@
 //! Connects to a host, and finds the command that runs Rekindle for its member.
 
-use super::transport::{Route, Transport, is_program_missing};
+use super::install::{HOME_COPY, Installer, PROGRAM};
+use super::transport::{Route, Transport};
 use crate::advice::flags::{PeerList, config_flags};
 use crate::engine::options::{DEFAULT_REMOTE_COMMAND, HostOptions};
 use crate::host::ServiceManager;
@@ -9,7 +10,7 @@ use crate::plan::recover::Voter;
 use rekindle_client::Credentials;
 use rekindle_ops::access::arguments::{Audience, ToArgs};
 use rekindle_ops::runtime::context::Context;
-use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_ops::runtime::options::ConnectOptions;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::{LOCAL_HOST, MemberHost, destinations};
@@ -20,8 +21,6 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The name of the binary in the PATH of other hosts.
-const PROGRAM: &str = "rekindle";
 /// How long a test of the hosts waits for a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// With these options, OpenSSH ends a connection whose host has been silent for a minute.
@@ -31,11 +30,11 @@ const KEEP_ALIVE: [&str; 4] = ["-o", "ServerAliveInterval=15", "-o", "ServerAliv
 pub(super) struct Routes {
     context: Context,
     local: Route,
-    ssh: Vec<String>,
-    /// `ssh` with its deadlines. It is determined when the first host needs it.
+    installer: Installer,
+    /// The ssh command with its deadlines. It is determined when the first host needs it.
     guarded_ssh: OnceLock<Vec<String>>,
-    /// The commands to try on another host, in order.
-    commands: Vec<RemoteCommand>,
+    /// For each place of the binary on another host, the commands to try, in order.
+    commands: Vec<Vec<RemoteCommand>>,
     connect_timeout: Duration,
     /// The etcd user for the hosts that have no configuration.
     pub login: Option<Credentials>,
@@ -86,15 +85,18 @@ impl Routes {
         if ssh.is_empty() {
             return Err(Failure::usage("--ssh must not be empty"));
         }
-        let mut commands = remote_commands(context, hosts, local, PROGRAM);
-        if hosts.remote_command == DEFAULT_REMOTE_COMMAND {
+        let own_path = program.to_string_lossy().into_owned();
+        let places = match &*hosts.remote_command {
             // The binary may be outside the PATH of a login, as on a node of the operator.
-            commands.extend(remote_commands(context, hosts, local, &program.to_string_lossy()));
-        }
+            DEFAULT_REMOTE_COMMAND => vec![PROGRAM, &own_path, HOME_COPY],
+            _ => vec![PROGRAM],
+        };
+        let commands = places.iter().map(|it| remote_commands(context, hosts, local, it)).collect();
+        let remote_command = hosts.remote_command.clone();
         Ok(Self {
             context: context.clone(),
+            installer: Installer { binary: program.clone(), ssh, remote_command },
             local: Route::Local { program, args, env },
-            ssh,
             guarded_ssh: OnceLock::new(),
             commands,
             connect_timeout: Duration::from_secs(15),
@@ -113,37 +115,38 @@ impl Routes {
         is_expected: impl Fn(&HostReport) -> bool,
     ) -> Result<(Transport, HostReport), Failure> {
         let mut reason = None;
-        for (route, skipped_on) in self.candidates(target) {
-            let host = Transport::new(&self.context, route, self.ready_timeout);
-            match host.look(look) {
-                Ok(report) if is_expected(&report) => return Ok((host, report)),
-                Ok(other) => {
-                    reason = Some(Failure::new(
-                        Code::NotFound,
-                        format!(
+        for routes in self.candidates(target) {
+            for (route, skipped_on) in routes {
+                let host = Transport::new(&self.context, route, self.ready_timeout);
+                match host.look(look) {
+                    Ok(report) if is_expected(&report) => return Ok((host, report)),
+                    Ok(other) => {
+                        let message = format!(
                             "{}: the host has an unexpected member ({} at {})",
                             host.name(),
                             other.name,
                             other.peer_urls.join(",")
-                        ),
-                    ));
+                        );
+                        reason = Some(Failure::new(Code::NotFound, message));
+                    }
+                    Err(failure) if failure.kind == FailureKind::IncompatibleHost => {
+                        reason.get_or_insert(self.advise(target, failure));
+                        break;
+                    }
+                    Err(failure) if skipped_on.contains(&failure.code) => reason = Some(failure),
+                    Err(failure) => return Err(failure),
                 }
-                Err(failure) if is_program_missing(&failure) => {
-                    reason.get_or_insert(failure);
-                }
-                Err(failure) if skipped_on.contains(&failure.code) => reason = Some(failure),
-                Err(failure) => return Err(failure),
             }
         }
-        Err(reason.unwrap_or_else(|| {
-            Failure::new(
-                Code::Failed,
-                format!(
-                    "{target}: no command is \
-             available to connect to this host"
-                ),
-            )
-        }))
+        Err(reason.unwrap_or_else(|| no_command(target)))
+    }
+
+    /// Adds the way to copy this binary to `target`, if that host has failed for lack of it.
+    pub(super) fn advise(&self, target: &str, failure: Failure) -> Failure {
+        match failure.kind {
+            FailureKind::IncompatibleHost => self.installer.advise(target, failure),
+            _ => failure,
+        }
     }
 
     /// Connects to the host at the address of `voter`, which is one of `all`.
@@ -172,15 +175,17 @@ impl Routes {
 
     /// The first way to run Rekindle on `target`, which is not tried yet.
     pub(super) fn first(&self, target: &str) -> Option<Transport> {
-        let (route, _) = self.candidates(target).into_iter().next()?;
+        let (route, _) = self.candidates(target).into_iter().flatten().next()?;
         Some(Transport::new(&self.context, route, self.ready_timeout))
     }
 
-    fn candidates(&self, target: &str) -> Vec<(Route, &'static [Code])> {
+    fn candidates(&self, target: &str) -> Vec<Vec<(Route, &'static [Code])>> {
         if target == LOCAL_HOST {
-            return vec![(self.local.clone(), &[])];
+            return vec![vec![(self.local.clone(), &[])]];
         }
-        let ssh = self.guarded_ssh.get_or_init(|| with_deadlines(&self.ssh, self.connect_timeout));
+        let ssh = self
+            .guarded_ssh
+            .get_or_init(|| with_deadlines(&self.installer.ssh, self.connect_timeout));
         let route = |command: &RemoteCommand| Route::Ssh {
             ssh: ssh.clone(),
             target: target.to_owned(),
@@ -188,18 +193,24 @@ impl Routes {
             args: command.args.clone(),
             login: self.login.clone().filter(|_| command.lacks_config || self.always_logs_in),
         };
-        self.commands.iter().map(|command| (route(command), command.skipped_on)).collect()
+        let routes = |all: &Vec<RemoteCommand>| {
+            Vec::from_iter(all.iter().map(|it| (route(it), it.skipped_on)))
+        };
+        self.commands.iter().map(routes).collect()
     }
 }
 
-/// For each other member among `peers`, its host's report, or why `recover --all-members` could not
-/// use the host.
+pub(super) fn no_command(target: &str) -> Failure {
+    Failure::new(Code::Failed, format!("{target}: no command is available to connect to this host"))
+}
+
+/// For each other member among `peers`, why `recover --all-members` could not use its host.
 pub(crate) fn probe_hosts(
     context: &Context,
     connect: &ConnectOptions,
     member: &MemberOptions,
     peers: &PeerList,
-) -> Vec<(String, Result<HostReport, Failure>)> {
+) -> Vec<(String, Failure)> {
     let resolved = member.resolve_paths(context, connect).ok();
     let resolved = resolved.as_ref();
     let local =
@@ -220,7 +231,7 @@ pub(crate) fn probe_hosts(
         workers.into_iter().map(|worker| worker.join().ok()).collect()
     });
     let found = others.iter().zip(found);
-    found.filter_map(|(voter, found)| Some((voter.label(), found?.map(|(_, it)| it)))).collect()
+    found.filter_map(|(voter, found)| Some((voter.label(), found?.err()?))).collect()
 }
 
 /// The value of `--local-etcd` that means the same on other hosts. A process ID does not.

@@ -5,11 +5,11 @@ use super::addresses;
 use super::deadlines::{Activity, Deadlines};
 use crate::engine::world::Host;
 use crate::member::framing::{HEARTBEAT, copy_frames, framed, parse_reply};
+use crate::member::protocol::{PROTOCOL, PROTOCOL_FLAG};
 use crate::member::{HostReport, HostStep};
 use crate::prompts::{self, PromptWatch, WatchedOutput};
 use rekindle_client::Credentials;
 use rekindle_ops::access::arguments::{Audience, ToArgs};
-use rekindle_ops::access::key_files::{KeyInMemory, copy_piped_key};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
 use rekindle_os::advice;
@@ -48,10 +48,6 @@ const WITH_LOGIN: &str = "sh -c 'IFS= read -r ETCDCTL_USER; IFS= read -r ETCDCTL
 pub(super) struct Transport {
     context: Context,
     route: Route,
-    /// Whether the host has offered [framing](crate::member::framing).
-    is_framed: AtomicBool,
-    /// See [`HostReport::relays`].
-    relays: AtomicBool,
     /// False once it is known that no heartbeats arrive from the host.
     expects_heartbeats: AtomicBool,
     /// The value of `--ready-timeout`, which extends the deadlines.
@@ -98,19 +94,14 @@ impl Transport {
             expects_heartbeats: AtomicBool::new(matches!(route, Route::Ssh { .. })),
             route,
             ready_timeout,
-            is_framed: AtomicBool::new(false),
-            relays: AtomicBool::new(false),
         }
     }
 
-    /// Runs a `look` step, and afterwards uses the features that the host offers.
+    /// Runs a `look` step.
     pub(super) fn look(&self, step: &HostStep) -> Result<HostReport, Failure> {
-        let printed = self.run(step, None)?;
+        let printed = self.run(step)?;
         let mut report: HostReport = self.parse(&printed)?;
         report.has_terminal = has_terminal(&printed);
-        self.is_framed.store(!self.is_local() && report.features.frames, Ordering::Relaxed);
-        self.expects_heartbeats.fetch_and(report.features.frames, Ordering::Relaxed);
-        self.relays.store(report.features.relays, Ordering::Relaxed);
         report.has_moved = addresses::has_moved(&report);
         report.old_address = addresses::old_address(&report);
         for suggestion in report.obstacles.iter_mut().flat_map(|it| &mut it.suggestions) {
@@ -128,10 +119,6 @@ impl Transport {
             Route::Local { .. } => "this host",
             Route::Ssh { target, .. } => target,
         }
-    }
-
-    pub(super) fn relays(&self) -> bool {
-        self.relays.load(Ordering::Relaxed)
     }
 
     /// Describes this transport's host for the engine, which knows it as `connection`.
@@ -177,15 +164,8 @@ impl Transport {
 
     /// Runs a step and returns its standard output. Its standard error is forwarded, prefixed with
     /// the host's name.
-    pub(super) fn run(&self, step: &HostStep, input: Option<&Path>) -> Result<Vec<u8>, Failure> {
-        let stdin = match input {
-            Some(path) => {
-                let file = std::fs::File::open(path);
-                Stdio::from(file.map_err(|error| Failure::io("opening", path, &error))?)
-            }
-            None => Stdio::null(),
-        };
-        self.run_with(step, stdin, &Activity::new())
+    pub(super) fn run(&self, step: &HostStep) -> Result<Vec<u8>, Failure> {
+        self.run_with(step, Stdio::null(), &Activity::new())
     }
 
     /// Like [`Self::run`], with any standard input. Its writer reports to `activity`.
@@ -203,7 +183,6 @@ impl Transport {
         &self,
         request: &impl Serialize,
     ) -> Result<T, Failure> {
-        self.is_framed.store(!self.is_local(), Ordering::Relaxed);
         let line = serde_json::to_string(request).map_err(|error| self.failure(error))? + "\n";
         let (reader, mut writer) = std::io::pipe().map_err(|error| self.failure(error))?;
         // A host that stops reading reports the cause itself.
@@ -247,14 +226,9 @@ impl Transport {
         activity: &Activity,
         read: impl FnOnce(Output) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
-        let mut step = step.clone();
-        let _keys = self.share_piped_keys(&mut step)?;
-        let mut args = step.to_args(Audience::OtherHost);
+        let mut args = step.to_args(Audience::Child);
+        args.insert(1, format!("{PROTOCOL_FLAG}={PROTOCOL}").into());
         tracing::debug!("running step {} on {}", step.name(), self.name());
-        let is_framed = self.is_framed.load(Ordering::Relaxed);
-        if is_framed {
-            args.insert(1, "--framed".into());
-        }
         // What a host prints during a query is ssh's banner, or repeats its failure.
         let is_query = matches!(
             step,
@@ -263,9 +237,9 @@ impl Transport {
         let is_shown = !is_query && !matches!(step, HostStep::Echo);
         let command = self.command("on-host", &args, (!is_query).then_some(stdin));
         let expects_heartbeats = self.expects_heartbeats.load(Ordering::Relaxed);
-        let deadlines = Deadlines::of(Some(&step), self.ready_timeout, expects_heartbeats);
+        let deadlines = Deadlines::of(Some(step), self.ready_timeout, expects_heartbeats);
         let output = self.spawn(command, Run { is_shown, deadlines, activity }, read)?;
-        if is_framed && !activity.has_heartbeat() {
+        if !activity.has_heartbeat() {
             // A wrapper discards the heartbeats, or merges them into standard output.
             self.expects_heartbeats.store(false, Ordering::Relaxed);
         }
@@ -309,22 +283,6 @@ impl Transport {
 
     fn failure(&self, why: impl std::fmt::Display) -> Failure {
         Failure::new(Code::Failed, format!("{}: {why}", self.name()))
-    }
-
-    /// Replaces the piped keys of a local step with copies, which exist until they are dropped.
-    fn share_piped_keys(&self, step: &mut HostStep) -> Result<Vec<KeyInMemory>, Failure> {
-        let (Route::Local { .. }, HostStep::Read { restore } | HostStep::Stage { restore, .. }) =
-            (&self.route, step)
-        else {
-            return Ok(Vec::new());
-        };
-        let mut copies = Vec::new();
-        for identity in &mut restore.0.keys.identities {
-            let Some(copy) = copy_piped_key(identity)? else { continue };
-            *identity = copy.path();
-            copies.push(copy);
-        }
-        Ok(copies)
     }
 
     /// Forwards a command's standard error until it prompts, exceeds a deadline, or ends. After a success,
@@ -418,6 +376,12 @@ impl Transport {
     ) -> Failure {
         if let Some(failure) = decoder.finish() {
             let failure = Failure::of_child(Code::from_exit_code(status.code()), failure);
+            // A version without the protocol number rejects the flag.
+            if failure.kind == FailureKind::IncompatibleHost
+                || (failure.code == Code::Usage && failure.message.contains(PROTOCOL_FLAG))
+            {
+                return self.incompatible("that host has another version of Rekindle");
+            }
             // The message may already start with the member's name, which is often the host's.
             let prefix = format!("{}: ", self.name());
             return Failure {
@@ -433,13 +397,10 @@ impl Transport {
         }
         if let Some(line) = last_line.as_ref().filter(|line| is_unknown_to_sudo(line)) {
             let cause = "sudo searches only its secure_path, which omits /usr/local/bin on RHEL";
-            return self
-                .failure(format!("{line} ({cause})"))
-                .of_kind(FailureKind::NotFound)
-                .remedy(
-                    "give the full path of rekindle on that host, as in --remote-command \
+            return self.incompatible(format!("{line} ({cause})")).remedy(
+                "if rekindle is installed on that host, give its full path, as in --remote-command \
                  'sudo /usr/local/bin/rekindle'",
-                );
+            );
         }
         let why = |silent: &str| {
             let why = last_line.filter(|_| status.code().is_some());
@@ -450,14 +411,17 @@ impl Transport {
             (Route::Ssh { .. }, Some(255)) => {
                 self.unreachable(&why("ssh could not connect, or lost the connection"))
             }
-            (Route::Ssh { .. }, Some(127)) => {
-                self.failure(why("rekindle was not found")).of_kind(FailureKind::NotFound).remedy(
-                    "install rekindle in that host's PATH, or give its path with --remote-command",
-                )
+            // The shell cannot execute the program, or does not find it.
+            (Route::Ssh { .. }, Some(126 | 127)) => {
+                self.incompatible(why("rekindle was not found"))
             }
             _ => self
                 .failure(why("the call to Rekindle on that host failed without an error message")),
         }
+    }
+
+    fn incompatible(&self, why: impl std::fmt::Display) -> Failure {
+        Failure::refused(format!("{}: {why}", self.name())).of_kind(FailureKind::IncompatibleHost)
     }
 
     fn unreachable(&self, why: &str) -> Failure {
@@ -475,13 +439,12 @@ impl Transport {
 
     /// Runs a step and parses its reply.
     pub(super) fn run_json<T: DeserializeOwned>(&self, step: &HostStep) -> Result<T, Failure> {
-        self.parse(&self.run(step, None)?)
+        self.parse(&self.run(step)?)
     }
 
     fn parse<T: DeserializeOwned>(&self, printed: &[u8]) -> Result<T, Failure> {
         parse_reply(printed).map_err(|error| {
             self.failure(format!("invalid reply from `rekindle on-host`: {error}"))
-                .remedy("install the same version of rekindle on that host")
         })
     }
 
@@ -491,13 +454,8 @@ impl Transport {
         let mut options = std::fs::OpenOptions::new();
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         let mut file = options.write(true).create(true).truncate(true).open(to).map_err(failed)?;
-        let is_framed = self.is_framed.load(Ordering::Relaxed);
-        self.execute(step, Stdio::null(), &Activity::new(), move |mut stdout| {
-            if is_framed {
-                copy_frames(BufReader::with_capacity(1 << 20, stdout), &mut file)
-            } else {
-                std::io::copy(&mut stdout, &mut file).map(drop)
-            }
+        self.execute(step, Stdio::null(), &Activity::new(), move |stdout| {
+            copy_frames(BufReader::with_capacity(1 << 20, stdout), &mut file)
         })
     }
 }
@@ -516,12 +474,6 @@ fn kill(mut child: Child) {
     }
     // `sudo` may belong to root, and then outlives the signal.
     std::thread::spawn(move || child.wait());
-}
-
-/// Whether the remote shell did not find the program. A step's own failures of this kind have the
-/// matching exit code.
-pub(super) fn is_program_missing(failure: &Failure) -> bool {
-    (failure.code, failure.kind) == (Code::Failed, FailureKind::NotFound)
 }
 
 /// Whether `line` is sudo's report of a missing program. Its exit code is the same for every failure, and
@@ -595,8 +547,11 @@ mod tests {
     fn ssh_preserves_arguments() {
         let transport = over_ssh(&["/bin/sh", "-c", "eval \"$1\""], "printf '%s\\n'");
         for id in ["it's; true", "", "a b", "$HOME"] {
-            let printed = transport.run(&fence(id), None).unwrap();
-            assert_eq!(String::from_utf8(printed).unwrap(), format!("on-host\nfence\n--id={id}\n"));
+            let printed = transport.run(&fence(id)).unwrap();
+            assert_eq!(
+                String::from_utf8(printed).unwrap(),
+                format!("on-host\nfence\n--protocol={PROTOCOL}\n--id={id}\n")
+            );
         }
     }
 
@@ -609,7 +564,7 @@ mod tests {
             "while echo \"$0\" >&2; do sleep 0.1; done",
         ] {
             let transport = over_ssh(&["/bin/sh", "-c", script, HEARTBEAT], "");
-            let failure = transport.run(&fence("r"), None).unwrap_err();
+            let failure = transport.run(&fence("r")).unwrap_err();
             assert_eq!(failure.kind, FailureKind::HostUnreachable, "{script}: {failure:?}");
         }
     }
@@ -618,7 +573,7 @@ mod tests {
     fn a_prompt_on_a_remote_terminal_ends_the_step() {
         let script = "printf '[sudo] password for admin: '; exec tail -f /dev/null";
         let transport = over_ssh(&["/bin/sh", "-c", script], "");
-        let failure = transport.run(&fence("r"), None).unwrap_err();
+        let failure = transport.run(&fence("r")).unwrap_err();
         assert!(failure.message.contains("asked for a password"), "{failure:?}");
     }
 
@@ -627,7 +582,7 @@ mod tests {
         // The process exists until the transport has seen its exit.
         let script =
             "(while kill -0 $$ 2>/dev/null; do sleep 0.1; done; echo 'error: gone' >&2) & exit 6";
-        let failure = over_ssh(&["/bin/sh", "-c", script], "").run(&fence("r"), None).unwrap_err();
+        let failure = over_ssh(&["/bin/sh", "-c", script], "").run(&fence("r")).unwrap_err();
         assert_eq!((failure.code, &*failure.message), (Code::NotFound, "h1: gone"));
     }
 
@@ -640,8 +595,8 @@ mod tests {
             ("sudo: a password is required", false),
         ] {
             let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 1", stderr], "");
-            let failure = transport.run(&fence("r"), None).unwrap_err();
-            assert_eq!(is_program_missing(&failure), is_missing, "{failure:?}");
+            let failure = transport.run(&fence("r")).unwrap_err();
+            assert_eq!(failure.kind == FailureKind::IncompatibleHost, is_missing, "{failure:?}");
             assert_eq!(failure.remedy.is_some(), is_missing, "{failure:?}");
         }
     }
@@ -654,18 +609,18 @@ mod tests {
             let (ui, context) = RecordingUi::with_context(Answer::No);
             let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 4", &stderr], "");
             let transport = Transport { context, ..transport };
-            assert_eq!(transport.run(&fence("r"), None).unwrap_err().message, "h1: busy");
+            assert_eq!(transport.run(&fence("r")).unwrap_err().message, "h1: busy");
             let shown = ["h1: error: no such unit", "h1: stopping"];
             assert_eq!(ui.events(), shown.map(|it| UiEvent::Info(it.to_owned())));
         }
     }
 
     #[test]
-    fn failures_of_new_and_released_hosts_are_understood() {
+    fn failures_are_understood_as_json_and_as_text() {
         let json = r#"{"rekindle":"failure","code":4,"message":"busy","remedy":"wait"}"#;
         for stderr in [&format!("{json}\nerror: reworded"), "error: busy\nwhat to do: wait"] {
             let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 4", stderr], "");
-            let failure = transport.run(&fence("r"), None).unwrap_err();
+            let failure = transport.run(&fence("r")).unwrap_err();
             let expected = Failure::refused("h1: busy").of_kind(FailureKind::Unknown);
             assert_eq!(failure, expected.remedy("wait"));
         }

@@ -4,6 +4,7 @@ use super::addresses::{Moves, is_ip, join_endpoint, split_endpoint};
 use super::kubelet::{self, runtime_socket};
 use crate::member::rebuild::{Certificates, Placement, manifest_path};
 use rekindle_ops::backup::host_files::{CertificateFile, Kubeadm, OldHost, SUPER_ADMIN_CONF};
+use rekindle_ops::local_etcd::manifest::pod::Pod;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -86,7 +87,8 @@ pub(super) fn value_after(text: &str, name: &str) -> Option<String> {
 }
 
 fn flag(host: &OldHost, component: &str, name: &str) -> Option<String> {
-    value_after(&host.manifest(&manifest_path(component))?, &format!("--{name}="))
+    let pod = Pod::parse(&host.manifest(&manifest_path(component))?)?;
+    pod.resolve_component(component)?.command_flags().remove(name)
 }
 
 /// The API server's address first, and then those of the Node.

@@ -406,6 +406,6 @@ impl Plan<'_> {
             options.bump_revision = cluster.recover.bump_revision;
             options.mark_compacted = cluster.recover.mark_compacted;
         }
-        Goal { options, is_from_older_release: !self.choices.bumps_all_data, ..goal }
+        Goal { options, bumps_only_kubernetes: !self.choices.bumps_all_data, ..goal }
     }
 }

@@ -106,11 +106,7 @@ impl<'a> Administrator<'a> {
             if self.model.lock().is_exempt() || self.model.lock().fault.is_some() {
                 return false;
             }
-            let Some(typed) = next
-                .take()
-                .or_else(|| self.doctor_advice())
-                .or_else(|| self.advice_after_upgrade())
-            else {
+            let Some(typed) = next.take().or_else(|| self.doctor_advice()) else {
                 return self.model.lock().check_result();
             };
             commands = if is_known(&typed.1) { commands + 1 } else { 0 };
@@ -161,7 +157,7 @@ impl<'a> Administrator<'a> {
     /// Any command of the incident page, on any host.
     fn any_command(&mut self) -> Option<Typed> {
         let mut model = self.model.lock();
-        let hosts = model.select(|it| it.has_power && !it.is_released && !it.is_unrelated);
+        let hosts = model.select(|it| it.has_power && !it.is_unrelated);
         let here = model.pick(&hosts)?;
         let id = model.pick(&self.ids).unwrap_or_else(|| "recover-1".to_owned());
         let machine = &model.machines[here];
@@ -202,7 +198,7 @@ impl<'a> Administrator<'a> {
 
     /// Runs `doctor` on the hosts until one has advice, and returns the first command of that.
     fn doctor_advice(&self) -> Option<Typed> {
-        let mut hosts = self.model.lock().hosts_of_members();
+        let mut hosts = self.model.lock().hosts_with_power();
         let first = self.model.lock().below(hosts.len().max(1));
         hosts.rotate_left(first);
         hosts.into_iter().find_map(|here| {
@@ -210,15 +206,6 @@ impl<'a> Administrator<'a> {
             self.model.lock().tell(format!("m{here}$ doctor\n  {summary}"));
             Some((here, line))
         })
-    }
-
-    /// Asks `doctor` on the hosts with a released binary too, if the cluster lacks writes.
-    fn advice_after_upgrade(&self) -> Option<Typed> {
-        if self.model.lock().true_leader().is_some() && self.model.lock().leaders().len() == 1 {
-            return None;
-        }
-        self.model.lock().machines.iter_mut().for_each(|machine| machine.is_released = false);
-        self.doctor_advice()
     }
 
     /// The verdict and the command, unless the verdict is "Healthy".
@@ -387,7 +374,6 @@ impl<'a> Administrator<'a> {
                                 .replace("-member ", "-member=")
                                 .split(' ')
                                 .all(is_true)
-                            && !model.machines[there].is_released
                     }
                 };
                 (is_possible && typed[1..] != line[..]).then(|| (there, typed[1..].to_vec()))
@@ -611,21 +597,11 @@ impl Model {
         hosts
     }
 
-    /// Those of these hosts that have this release.
-    fn hosts_of_members(&self) -> Vec<usize> {
-        self.hosts_with_power().into_iter().filter(|at| !self.machines[*at].is_released).collect()
-    }
-
-    /// Returns the power, upgrades hosts if no other is left, and may provide a machine under a new name.
+    /// Ends the disturbances, and returns the power.
     fn repair_outside_world(&mut self) {
         self.end_disturbances();
         self.select(|it| !it.is_gone).into_iter().for_each(|at| self.machines[at].has_power = true);
         self.settle();
-        if self.hosts_of_members().is_empty()
-            || self.machines.iter().any(|it| it.is_released && it.fence.is_some())
-        {
-            self.machines.iter_mut().for_each(|machine| machine.is_released = false);
-        }
         let state = self.describe();
         self.tell(format!("The power is back. {state}"));
     }

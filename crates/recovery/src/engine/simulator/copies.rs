@@ -70,11 +70,11 @@ impl Machine {
 
 impl Model {
     /// Marks the data that the operation has just staged, and keeps what it had staged before.
-    pub(super) fn mark_staged(&mut self, at: usize, id: &str, origin: Option<&str>) {
+    pub(super) fn mark_staged(&mut self, at: usize, id: &str, origin: &str) {
         let order = self.unique();
         let machine = &mut self.machines[at];
         machine.move_copies(id, Some(CopyState::Staged), Some(CopyState::Kept));
-        if let Some((origin, data)) = origin.zip(machine.operations[id].staged.clone()) {
+        if let Some(data) = machine.operations[id].staged.clone() {
             let (id, origin) = (id.to_owned(), serde_json::from_str(origin).unwrap());
             let state = Some(CopyState::Staged);
             machine.copies.push(MarkedData { order, id, state, origin, data });

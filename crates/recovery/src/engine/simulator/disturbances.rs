@@ -21,8 +21,7 @@ impl Model {
             match kind {
                 0 | 1 => machine.stalled_until = until,
                 2 | 3 => machine.is_cut_off = true,
-                // A released host reports such a disk as empty.
-                4 if machine.data.is_some() && !machine.is_released => {
+                4 if machine.data.is_some() => {
                     (machine.is_unreadable, machine.is_running) = (true, false);
                     machine.is_enabled &= !machine.forces_new_cluster;
                 }

@@ -35,8 +35,6 @@ pub(super) struct Machine {
     pub is_bastion: bool,
     /// Whether it belongs to a second, unrelated cluster.
     pub is_unrelated: bool,
-    /// Whether it answers as a released binary does.
-    pub is_released: bool,
     /// Whether a supervisor starts etcd whenever it is enabled and not blocked.
     pub is_supervised: bool,
     pub is_enabled: bool,
@@ -76,7 +74,6 @@ pub(super) struct Operation {
     pub set_aside: Option<Option<Data>>,
     pub chosen_backup: Option<String>,
     pub participants: Option<String>,
-    pub received: Option<Point>,
     pub staged: Option<Data>,
     /// The ID of the restored cluster.
     pub cluster: Option<u64>,
@@ -191,40 +188,38 @@ impl Model {
             Some(_) => (None, None),
         };
         let mut report = HostReport::default();
-        report.name = format!("m{at}");
-        report.peer_urls = vec![peer_url(at)];
+        (report.name, report.peer_urls) = (format!("m{at}"), vec![peer_url(at)]);
         report.is_running = machine.is_running;
         report.was_running = operation.was_running;
         report.restored_from = operation.restored.as_ref().map(|it| it.0.clone());
         report.data = own.filter(|_| is_read).map(data_report);
-        (report.is_activated, report.fenced_by, report.features.compacts, report.features.frames) =
-            (is_activated, fenced_by, true, true);
+        (report.is_activated, report.fenced_by) = (is_activated, fenced_by);
+        report.summary = operation.restored.as_ref().map(|it| it.1.clone());
         report.fault = fault.zip(fault_kind).map(|(message, kind)| DataFault {
             message: message.to_owned(),
             kind,
-            is_unreadable: machine.is_unreadable && !machine.is_released,
+            is_unreadable: machine.is_unreadable,
             corrupt_wal_index: None,
         });
         for data in report.data.iter_mut().filter(|_| self.has_stale_lists) {
             data.members.push(Voter { id: u64::MAX, ..Voter::default() });
         }
         report.has_moved = report.data.is_some() && own.is_some_and(|data| data.has_moved_to(at));
-        if machine.is_released { report } else { self.with_new_fields(report, at, id) }
+        self.with_disk_facts(report, at, id)
     }
 
-    /// Adds what a released binary does not report.
-    fn with_new_fields(&self, mut report: HostReport, at: usize, id: &str) -> HostReport {
+    /// Adds what a host knows without reading all of its data.
+    fn with_disk_facts(&self, mut report: HostReport, at: usize, id: &str) -> HostReport {
         let (machine, is_activated) = (&self.machines[at], report.is_activated);
         let operation = machine.operations.get(id).cloned().unwrap_or_default();
         let in_place = machine.data.as_ref();
         let holder = machine.holder(id);
         let own = machine.old_data(holder);
         report.participants.clone_from(&operation.participants);
-        (report.features.relays, report.is_left_out) = (true, machine.is_left_out);
-        (report.features.compares, report.features.keeps_copies) = (true, true);
+        report.is_left_out = machine.is_left_out;
         (report.copies, report.was_serving) = (machine.reported_copies(id), operation.was_serving);
         report.client_urls = vec![client_url(at)];
-        report.spare_bytes = Some(if self.is_near_quota { 0 } else { u64::MAX });
+        report.spare_bytes = if self.is_near_quota { 0 } else { u64::MAX };
         report.is_prepared = operation.prepared.is_some() && operation.was_running.is_none();
         report.restored_cluster = in_place.filter(|_| is_activated).map(|data| data.cluster);
         report.evidence = own.map(|data| MemberEvidence {
@@ -260,11 +255,11 @@ impl Model {
             .filter(|it| **it != at)
             .map(|it| peer_url(*it))
             .collect();
-        report.empty_start = Some(if machine.has_joined {
+        report.empty_start = if machine.has_joined {
             EmptyStart::Joins
         } else {
             EmptyStart::Token(u32::from(machine.is_unrelated).to_string())
-        });
+        };
         report.forces_new_cluster = machine.forces_new_cluster.then(|| "its settings".to_owned());
         report.restored =
             operation.restored.as_ref().filter(|_| is_activated).map(|(_, summary, order)| {
@@ -312,7 +307,7 @@ impl Model {
         }
     }
 
-    /// Restores `source`, or else the received data. `members` are the addresses of the new cluster. Without
+    /// Restores `point`. `members` are the addresses of the new cluster. Without
     /// the label `from`, the host is not fenced. With `member_token`, only the cluster ID is new.
     pub(super) fn stage_step(
         &mut self,
@@ -321,7 +316,7 @@ impl Model {
         from: Option<&str>,
         members: &[usize],
         member_token: Option<u32>,
-        source: Option<Point>,
+        point: Point,
     ) -> Result<StagedSummary, Failure> {
         let order = self.unique();
         let machine = &mut self.machines[at];
@@ -331,9 +326,6 @@ impl Model {
         if let Some((_, summary, _)) = operation.restored.as_ref().filter(|_| is_opened) {
             return Ok(summary.clone());
         }
-        let point = source.or(operation.received.take());
-        let point =
-            point.ok_or_else(|| Failure::new(Code::NotFound, "no database was received"))?;
         let token = id.rsplit('-').next().unwrap().parse().unwrap();
         let data = Data {
             cluster: Data::founding(members, at, token).cluster,
@@ -439,7 +431,7 @@ fn data_report(data: &Data) -> MemberDataReport {
         cluster: data.cluster,
         member: data.member,
         first,
-        restored: Some(data.is_restored),
+        restored: data.is_restored,
         prints: (first..).zip(data.log.iter().copied()).collect(),
         last_term: 2,
         last_index: last,
@@ -447,7 +439,6 @@ fn data_report(data: &Data) -> MemberDataReport {
         revision: data.revision(),
         sound: !data.is_corrupt,
         members: data.voters().map(voter).collect(),
-        alternatives: Some(Vec::new()),
         learners: data.members.iter().filter(|member| member.is_learner).map(voter).collect(),
         ..MemberDataReport::default()
     }

@@ -61,10 +61,8 @@ impl Model {
         self.settle();
         (0..8).for_each(|_| self.write());
         (founders.len()..size).for_each(|_| self.grow(true));
-        let has_released = self.one_in(4);
-        for at in 3..self.machines.len() {
-            self.machines[at].is_released = has_released && self.one_in(2);
-        }
+        // Without this draw, the seeds that are listed for their rare states would have others.
+        self.one_in(4);
         self.back_up();
         self.has_silent_starts = self.one_in(3);
         self.has_capture = self.archive.is_some() && self.one_in(3);
@@ -217,7 +215,7 @@ impl Model {
                     self.has_old_password = true;
                     "the password is changed".to_owned()
                 }
-                8 if self.one_in(4) && self.machines.iter().all(|it| !it.is_released) => {
+                8 if self.one_in(4) => {
                     self.is_near_quota = true;
                     "the history fills the quota".to_owned()
                 }
@@ -237,10 +235,6 @@ impl Model {
         (machine.has_power, machine.is_running, machine.is_gone) = (false, false, for_good);
         // Only Rekindle starts such a member.
         machine.is_enabled &= !machine.forces_new_cluster;
-        // A released binary does not sync its markers.
-        if let Some(id) = machine.fence.clone().filter(|_| machine.is_released) {
-            machine.operations.entry(id).or_default().restored = None;
-        }
         self.settle();
         self.accept_destruction();
     }

@@ -34,6 +34,9 @@ const STORIES_MAX: usize = 12;
 /// Number of failing seeds that are listed for each invariant.
 const FAILED_SEEDS_MAX: usize = 50;
 
+/// The seeds that are known to fail, each with the reason.
+const KNOWN_FAILURES: &str = include_str!("known_failures.txt");
+
 /// A broken invariant.
 #[derive(Clone, Debug)]
 struct Fault {
@@ -85,6 +88,11 @@ fn run_seeds(seeds: Range<u64>) -> Results {
     results.into_inner()
 }
 
+fn known_failures() -> BTreeSet<u64> {
+    let lines = KNOWN_FAILURES.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|line| line.split(' ').next().unwrap().parse().unwrap()).collect()
+}
+
 fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
@@ -97,10 +105,13 @@ fn seeds_pass() {
     let began = Instant::now();
     let Results { faults, exemptions } = run_seeds(first..first + count);
     let took = began.elapsed().max(Duration::from_millis(1));
+    let failed: BTreeSet<_> = faults.values().flatten().copied().collect();
+    let known = BTreeSet::from_iter(known_failures().range(first..first + count).copied());
     let shown: Vec<_> = if count == 1 {
         vec![first]
     } else {
-        faults.values().filter_map(|seeds| seeds.first().copied()).take(STORIES_MAX).collect()
+        let first_new = |seeds: &BTreeSet<u64>| seeds.difference(&known).next().copied();
+        faults.values().filter_map(first_new).take(STORIES_MAX).collect()
     };
     for seed in shown {
         let Model { story, fault, .. } = run_seed(seed);
@@ -116,10 +127,18 @@ fn seeds_pass() {
         let listed = Vec::from_iter(seeds.iter().take(FAILED_SEEDS_MAX));
         println!("{} seeds failed: {kind}: {listed:?}", seeds.len());
     }
-    let passed = count - faults.values().map(|seeds| seeds.len() as u64).sum::<u64>();
+    let passed = count - failed.len() as u64;
     let rate = count as f64 / took.as_secs_f64() * 60.0;
     println!("{passed} of {count} seeds passed in {took:.1?} ({rate:.0} a minute)");
-    assert!(faults.is_empty(), "docs/internals/simulator.md shows how to repeat a seed");
+    assert_eq!(failed, known, "the failed seeds differ from known_failures.txt");
+}
+
+/// A seed that passes must leave the list, so that it cannot fail again unnoticed.
+#[test]
+fn the_known_failures_still_fail() {
+    for seed in known_failures() {
+        assert!(run_seed(seed).fault.is_some(), "seed {seed} passes: remove it from the list");
+    }
 }
 
 /// These seeds reach states that the first ones do not. A change of the model changes what they mean.

@@ -253,7 +253,6 @@ impl Model {
                     (machine.fence.is_some(), ", fenced"),
                     (machine.is_blocked, ", blocked"),
                     (machine.is_retired, ", retired"),
-                    (machine.is_released, ", released binary"),
                     (machine.is_supervised, ", supervised"),
                 ];
                 format!(

@@ -53,7 +53,7 @@ impl Model {
         }
         (self.is_near_quota, self.has_old_password) = (false, false);
         for machine in &mut self.machines {
-            (machine.is_released, machine.forces_new_cluster) = (false, false);
+            machine.forces_new_cluster = false;
         }
         let excluded = kept.split_off((kept.len() - 1) / 2);
         excluded.iter().for_each(|at| self.cut_power(*at, false));

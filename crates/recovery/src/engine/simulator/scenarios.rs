@@ -48,10 +48,9 @@ fn assert_refused(model: &Mutex<Model>, here: usize, line: &str, reason: Reason)
     assert!(model.told.objects(reason), "{reason:?}\n{}", model.story.join("\n"));
 }
 
-/// Like [`clusters`], with this release on all hosts, and with the members' machines.
-fn current_clusters() -> impl Iterator<Item = (Mutex<Model>, Vec<usize>)> {
+/// Like [`clusters`], with the members' machines.
+fn clusters_with_members() -> impl Iterator<Item = (Mutex<Model>, Vec<usize>)> {
     clusters().map(|model| {
-        model.lock().machines.iter_mut().for_each(|machine| machine.is_released = false);
         let members = model.lock().select(|it| it.is_running && !it.is_unrelated);
         (model, members)
     })
@@ -77,8 +76,6 @@ fn a_stale_list_in_a_running_member_does_not_overrule_the_cluster() {
 #[test]
 fn running_members_at_new_addresses_need_no_exclusion() {
     for (model, stops) in clusters().zip([false, true].into_iter().cycle()) {
-        // A released host cannot prove that its member has no quorum.
-        model.lock().machines.iter_mut().for_each(|machine| machine.is_released = false);
         let first = model.lock().machines.len();
         while !model.lock().renumber() {}
         if stops {
@@ -114,7 +111,7 @@ fn a_rollback_does_not_give_up_writes_that_only_the_archive_has() {
 
 #[test]
 fn members_with_different_revisions_at_one_index_are_not_started() {
-    for (model, members) in current_clusters() {
+    for (model, members) in clusters_with_members() {
         model.lock().machines[3].data.as_mut().unwrap().has_skipped = true;
         crash(&mut model.lock(), &members);
         assert_refused(&model, 2, "recover --all-members", Reason::StoppedMembersDiverged);
@@ -125,7 +122,7 @@ fn members_with_different_revisions_at_one_index_are_not_started() {
 /// The archive lists the members of its last backup.
 #[test]
 fn a_stalled_cluster_that_has_grown_since_its_backup_is_not_stopped() {
-    for (model, members) in current_clusters() {
+    for (model, members) in clusters_with_members() {
         {
             let mut model = model.lock();
             model.archive.iter_mut().flatten().for_each(|point| point.members.truncate(2));
@@ -139,7 +136,7 @@ fn a_stalled_cluster_that_has_grown_since_its_backup_is_not_stopped() {
 
 #[test]
 fn a_member_with_an_unreadable_disk_joins_no_other_cluster() {
-    for (model, _) in current_clusters() {
+    for (model, _) in clusters_with_members() {
         crash(&mut model.lock(), &[2]);
         model.lock().machines[2].is_unreadable = true;
         assert_refused(&model, 2, "replace --endpoints=h1", Reason::ForeignCluster);
@@ -148,7 +145,7 @@ fn a_member_with_an_unreadable_disk_joins_no_other_cluster() {
 
 #[test]
 fn the_plan_for_a_chosen_member_states_what_only_the_archive_has() {
-    for (model, members) in current_clusters() {
+    for (model, members) in clusters_with_members() {
         model.lock().revert(&members);
         model.lock().settle();
         (0..20).for_each(|_| model.lock().write());
@@ -158,7 +155,7 @@ fn the_plan_for_a_chosen_member_states_what_only_the_archive_has() {
 
 #[test]
 fn a_rollback_without_old_data_states_its_loss() {
-    for (model, members) in current_clusters() {
+    for (model, members) in clusters_with_members() {
         crash(&mut model.lock(), &members);
         members.iter().for_each(|at| model.lock().machines[*at].data = None);
         assert!(succeeds(&model, 2, "recover --all-members --resume=recover-7"));
@@ -176,7 +173,7 @@ fn a_rollback_without_old_data_states_its_loss() {
 
 #[test]
 fn the_backup_is_a_choice_if_the_members_have_different_writes() {
-    for (model, members) in current_clusters() {
+    for (model, members) in clusters_with_members() {
         {
             let mut model = model.lock();
             crash(&mut model, &members);
@@ -197,7 +194,7 @@ fn the_backup_is_a_choice_if_the_members_have_different_writes() {
 #[test]
 fn the_data_of_a_source_that_dies_during_its_restore_is_not_lost() {
     let mut kept = 0;
-    for (model, members) in current_clusters() {
+    for (model, members) in clusters_with_members() {
         let newest = {
             let mut model = model.lock();
             model.has_capture = false;

@@ -172,13 +172,43 @@ impl SimulatedWorld<'_> {
         }
     }
 
-    fn run_step(
+    /// Gives a host the database that `restore` builds.
+    fn stage(
         &self,
         model: &mut Model,
         at: usize,
         step: &HostStep,
-        input: Option<&Path>,
+        restore: &RestoreOptions,
     ) -> Result<Vec<u8>, Failure> {
+        let HostStep::Stage { id, from, initial_cluster, origin, beside_etcd } = step else {
+            panic!("{step:?} takes no database")
+        };
+        if model.machines[at].fence.is_some()
+            && model.check_quota(restore.revisions.compact).is_err()
+        {
+            model.fail("a plan fails at a step that the planner could have checked", from);
+        }
+        let members: Vec<_> = initial_cluster
+            .split(',')
+            .map(|it| address_in(it.split_once('=').unwrap().1))
+            .collect();
+        let source = model.point(restore.source.as_deref().unwrap())?;
+        let label = (!beside_etcd).then_some(&**from);
+        let token = restore.target.member_token.as_ref().map(|it| it.parse().unwrap());
+        let summary = model.stage_step(at, id, label, &members, token, source)?;
+        model.mark_staged(at, id, origin);
+        if let Some(cluster) =
+            model.machines[at].operations[id].staged.as_ref().map(|data| data.cluster)
+        {
+            model.chosen.extend(self.goal.is_choice().then_some(cluster));
+            model
+                .locked
+                .extend((model.has_old_password && from.starts_with(ARCHIVE)).then_some(cluster));
+        }
+        Ok(serde_json::to_vec(&summary).unwrap())
+    }
+
+    fn run_step(model: &mut Model, at: usize, step: &HostStep) -> Result<Vec<u8>, Failure> {
         match step {
             HostStep::Fence { id, chosen, participants, prepared, serving, .. } => {
                 let truth = model.truth.clone();
@@ -191,37 +221,6 @@ impl SimulatedWorld<'_> {
                 if let Some(from) = chosen.as_ref().filter(|_| *prepared) {
                     return Ok(serde_json::to_vec(&model.adopt_step(at, id, from)).unwrap());
                 }
-            }
-            HostStep::Receive { id } => {
-                let point = model.point(input.unwrap())?;
-                model.machines[at].operations.entry(id.clone()).or_default().received = Some(point);
-            }
-            HostStep::Stage { id, from, initial_cluster, options, restore } => {
-                if (options.built || options.origin.is_some()) && model.machines[at].is_released {
-                    model.fail("a released host gets a flag that it does not know", "--built");
-                }
-                if model.machines[at].fence.is_some() && model.check_quota(&restore.0).is_err() {
-                    model.fail("a plan fails at a step that the planner could have checked", from);
-                }
-                let members: Vec<_> = initial_cluster
-                    .split(',')
-                    .map(|it| address_in(it.split_once('=').unwrap().1))
-                    .collect();
-                let source =
-                    restore.0.source.as_deref().map(|source| model.point(source)).transpose()?;
-                let label = (!options.beside_etcd).then_some(&**from);
-                let token = restore.0.target.member_token.as_ref().map(|it| it.parse().unwrap());
-                let summary = model.stage_step(at, id, label, &members, token, source)?;
-                model.mark_staged(at, id, options.origin.as_deref());
-                if let Some(cluster) =
-                    model.machines[at].operations[id].staged.as_ref().map(|data| data.cluster)
-                {
-                    model.chosen.extend(self.goal.is_choice().then_some(cluster));
-                    model.locked.extend(
-                        (model.has_old_password && from.starts_with(ARCHIVE)).then_some(cluster),
-                    );
-                }
-                return Ok(serde_json::to_vec(&summary).unwrap());
             }
             HostStep::Open { id, .. } => {
                 return Ok(serde_json::to_vec(&model.open_step(at, id)?).unwrap());
@@ -256,8 +255,8 @@ fn unreachable_host(at: usize) -> Failure {
 }
 
 impl Model {
-    fn check_quota(&self, options: &RestoreOptions) -> Result<(), Failure> {
-        if !self.is_near_quota || options.revisions.compact {
+    fn check_quota(&self, compacts: bool) -> Result<(), Failure> {
+        if !self.is_near_quota || compacts {
             return Ok(());
         }
         Err(Failure::refused("database space exceeded").of_kind(FailureKind::QuotaExceeded))
@@ -320,7 +319,7 @@ impl World for SimulatedWorld<'_> {
             .flat_map(|it| &it.members)
             .flat_map(|it| &it.probes)
             .any(|it| it.is_rejected);
-        if let Some(observed) = observed.as_ref().filter(|_| report.features.compares) {
+        if let Some(observed) = &observed {
             let own = observed.own_proof(&report.peer_urls, &[client_url(at)]);
             report.proof = own.or(model.is_starting(at).then_some(Proof::Starting));
         }
@@ -335,6 +334,9 @@ impl World for SimulatedWorld<'_> {
     }
 
     fn inspect(&self, host: &Host, step: &HostStep) -> Result<Vec<String>, Failure> {
+        if let HostStep::Echo = step {
+            return Ok(Vec::new());
+        }
         let model = self.ask_host(host.connection)?;
         match step {
             HostStep::Compare { initial_cluster, .. }
@@ -343,24 +345,17 @@ impl World for SimulatedWorld<'_> {
             {
                 Err(Failure::refused(format!("m{}: etcd has --force-new-cluster", host.connection)))
             }
-            HostStep::Read { restore } | HostStep::Measure { restore, .. } => {
-                model.check_quota(&restore.0).map(|()| Vec::new())
-            }
+            HostStep::Measure { compact, .. } => model.check_quota(*compact).map(|()| Vec::new()),
             _ => Ok(Vec::new()),
         }
     }
 
-    fn change_host(
-        &self,
-        _: &Permit,
-        host: &Host,
-        change: HostChange<'_>,
-    ) -> Result<Vec<u8>, Failure> {
+    fn change_host(&self, _: &Permit, host: &Host, change: HostChange) -> Result<Vec<u8>, Failure> {
         let at = host.connection;
         let none = |()| Vec::new();
         match change {
-            HostChange::Step(step, input) => {
-                let reply = self.change(at, |model| self.run_step(model, at, &step, input));
+            HostChange::Step(step) => {
+                let reply = self.change(at, |model| Self::run_step(model, at, &step));
                 let is_discard = matches!(step, HostStep::Discard { .. });
                 self.model.lock().command.died.extend((is_discard && reply.is_err()).then_some(at));
                 reply
@@ -379,17 +374,14 @@ impl World for SimulatedWorld<'_> {
                     catch_up_timeout: self.goal.catch_up_timeout,
                     ..Goal::default()
                 };
-                // The released `replace` takes the same steps.
-                let is_released = std::mem::take(&mut self.call_host(at)?.machines[at].is_released);
+                drop(self.call_host(at)?);
                 let there = SimulatedWorld {
                     goal: &goal,
                     here: at,
                     endpoints: &addresses(&urls).into(),
                     ..*self
                 };
-                let replaced = engine::run(&there, self.ui, goal.clone());
-                self.model.lock().machines[at].is_released = is_released;
-                replaced.map(|_| Vec::new())
+                engine::run(&there, self.ui, goal.clone()).map(|_| Vec::new())
             }
             HostChange::SetAside => self.change(at, |model| {
                 let number = model.unique();
@@ -412,18 +404,15 @@ impl World for SimulatedWorld<'_> {
 
     fn build_on(
         &self,
-        permit: &Permit,
-        steps: &[(&Host, HostStep)],
+        _: &Permit,
+        hosts: &[&Host],
+        step: &HostStep,
         restore: &RestoreOptions,
     ) -> Result<Vec<Vec<u8>>, Failure> {
-        let stage = |(host, step): &(&Host, HostStep)| {
-            let mut step = step.clone();
-            if let HostStep::Stage { restore: sent, .. } = &mut step {
-                sent.0.as_mut().clone_from(restore);
-            }
-            self.change_host(permit, host, HostChange::Step(step, None))
+        let stage = |host: &&Host| {
+            self.change(host.connection, |model| self.stage(model, host.connection, step, restore))
         };
-        for_each(self, steps, stage).into_iter().collect()
+        for_each(self, hosts, stage).into_iter().collect()
     }
 
     fn is_listening(&self, peer_urls: &[String]) -> bool {
@@ -600,7 +589,7 @@ impl World for SimulatedWorld<'_> {
     }
 
     fn check_archive(&self, options: &RestoreOptions, _: bool) -> Result<(), Failure> {
-        self.call_archive()?.check_quota(options)
+        self.call_archive()?.check_quota(options.revisions.compact)
     }
 
     fn can_read_backup(&self, origin: &Origin) -> bool {

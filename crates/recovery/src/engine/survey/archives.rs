@@ -113,7 +113,7 @@ impl Survey {
 
     /// Whether the archives have later revisions of the restored cluster than all disks that could be read.
     pub(super) fn was_restored_set_back(&mut self, world: &dyn World) -> bool {
-        let readable = self.hosts.iter().filter(|host| host.is_activated && host.features.compares);
+        let readable = self.hosts.iter().filter(|host| host.is_activated);
         let replies = readable.filter_map(|host| {
             world.read_history(DataCopy::Restored(&host.host), HistoryRequest::Revision).ok()
         });

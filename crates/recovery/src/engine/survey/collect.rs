@@ -146,7 +146,7 @@ impl Survey {
         self.cluster = view(None)?;
         let can_relay = |host: &&SurveyedHost| {
             let is_wanted = relay == Relay::Any || (relay == Relay::Running && host.is_running);
-            is_wanted && host.features.relays && !host.host.is_local()
+            is_wanted && !host.host.is_local()
         };
         let others = self.hosts.iter().filter(can_relay).map(|host| host.host.clone());
         for via in known.into_iter().chain(others) {

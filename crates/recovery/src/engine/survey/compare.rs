@@ -77,7 +77,6 @@ impl Survey {
         let passed_over = unless_unknown(opened)?.flatten();
         let backup = self.backup().or(passed_over.as_ref());
         let copies = ids.map(|id| match id {
-            CopyId::Member(at) | CopyId::Restored(at) if !self.hosts[at].features.compares => None,
             CopyId::Member(at) => Some(DataCopy::Member(&self.hosts[at].host)),
             CopyId::Restored(at) => Some(DataCopy::Restored(&self.hosts[at].host)),
             CopyId::Backup => backup.map(Backup::data_copy),

@@ -10,7 +10,7 @@ impl SurveyedHost {
     pub(in crate::engine) fn has_replaced(&self, cluster: u64) -> bool {
         self.predecessors.contains(&cluster)
             && self.evidence().is_some_and(|own| own.cluster != cluster)
-            && self.data.as_ref().is_none_or(|data| data.first != 1 || data.restored != Some(false))
+            && self.data.as_ref().is_none_or(|data| data.first != 1 || data.restored)
             && !self.is_left_out
     }
 }
@@ -31,8 +31,7 @@ impl Survey {
             }
         }
         let sorted = |mut group: Vec<(usize, MemberData)>| {
-            let is_comparable = |at: usize| self.hosts[at].features.compares;
-            group.sort_by_key(|(at, data)| (Reverse((data.revision, is_comparable(*at))), *at));
+            group.sort_by_key(|(at, data)| (Reverse(data.revision), *at));
             group.into_iter().map(|(at, _)| at).collect()
         };
         groups.into_iter().map(sorted).collect()

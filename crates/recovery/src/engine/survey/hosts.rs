@@ -25,7 +25,7 @@ impl Survey {
         if targets.is_empty() && goal.has_local_member {
             targets.push(LOCAL_HOST.to_owned());
         }
-        let look = look_step(goal, false);
+        let (look, mut incompatible) = (look_step(goal, false), Vec::new());
         for found in for_each(world, &targets, |target| world.connect(Target::Named(target), &look))
         {
             match found {
@@ -34,10 +34,13 @@ impl Survey {
                 Err(failure) if failure.kind == FailureKind::HostUnreachable => {
                     self.unreached.push(UnreachedHost { member: None, failure });
                 }
+                Err(failure) if failure.kind == FailureKind::IncompatibleHost => {
+                    incompatible.push(failure)
+                }
                 Err(failure) => return Err(failure),
             }
         }
-        self.ensure_distinct()
+        incompatible_hosts(incompatible).map_or_else(|| self.ensure_distinct(), Err)
     }
 
     fn add_host(&mut self, (host, report): (Host, HostReport)) {
@@ -261,6 +264,19 @@ impl Survey {
         });
         self.look_at(world, &hosts, &look_step(goal, true))
     }
+}
+
+/// One refusal for the `failures` of all hosts that lack this version of Rekindle, if there are any.
+pub(crate) fn incompatible_hosts(failures: impl IntoIterator<Item = Failure>) -> Option<Failure> {
+    let failures = Vec::from_iter(failures);
+    let version = env!("CARGO_PKG_VERSION");
+    let refusal = Failure::refused(format!("a recovery needs Rekindle {version} on every host"));
+    let refusal = failures.iter().fold(refusal, |all, failure| all.append(&failure.message));
+    let steps = failures.iter().flat_map(|failure| failure.remedy.clone());
+    let remedy = steps.fold(advice!("do this, and then run this command again:"), |all, step| {
+        advice!(all, "\n  - ", step)
+    });
+    (!failures.is_empty()).then(|| refusal.of_kind(FailureKind::IncompatibleHost).remedy(remedy))
 }
 
 /// If nothing tells the members of this host's cluster, only the user can.

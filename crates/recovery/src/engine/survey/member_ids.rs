@@ -8,12 +8,11 @@ use rekindle_protocol::restore_job::EmptyStart;
 use std::collections::BTreeSet;
 
 impl Survey {
-    /// The token for the restored members' IDs, if every host supports that and no two tokens differ.
+    /// The token for the restored members' IDs, if no two tokens differ.
     pub(in crate::engine) fn member_token(&self) -> Option<&str> {
-        self.builds_database().then_some(())?;
         let mut tokens = BTreeSet::new();
         for report in self.reports() {
-            if let EmptyStart::Token(token) = report.empty_start.as_ref()? {
+            if let EmptyStart::Token(token) = &report.empty_start {
                 tokens.insert(&**token);
             }
         }
@@ -25,25 +24,17 @@ impl Survey {
     pub(in crate::engine) fn empty_start_warning(&self) -> Option<String> {
         let has_own_ids = self.member_token().is_some();
         let exposed = self.reports().filter(|report| match report.empty_start {
-            Some(EmptyStart::Joins) => false,
-            Some(EmptyStart::Token(_)) => !has_own_ids,
-            Some(EmptyStart::Unknown) => true,
-            // On a released host, the manifest of a static pod gets the state `existing`.
-            None => !report.is_static_pod(),
+            EmptyStart::Joins => false,
+            EmptyStart::Token(_) => !has_own_ids,
+            EmptyStart::Unknown => true,
         });
         let names: Vec<_> = exposed.map(|report| &*report.name).collect();
-        let reason = match self.reports().find(|report| report.empty_start.is_none()) {
-            Some(report) => format!("the host of {} has an older release of Rekindle", report.name),
-            None => {
-                "etcd's initial-cluster-token is unknown or differs between the hosts".to_owned()
-            }
-        };
         (self.hosts.len() > 1 && is_quorum(names.len(), self.hosts.len())).then(|| {
             format!(
                 "after the recovery, set initial-cluster-state=existing in etcd's configuration \
                  on {}. Otherwise, members that lose their data could start a new, empty \
                  cluster. Rekindle's automatic protection against this is not available, \
-                 because {reason}",
+                 because etcd's initial-cluster-token is unknown or differs between the hosts",
                 names.join(", ")
             )
         })

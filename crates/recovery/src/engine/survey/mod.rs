@@ -27,6 +27,7 @@ pub(super) use archives::{ArchiveComparison, Commits};
 pub(super) use collect::{Relay, look_step};
 pub(super) use compare::{Comparison, CopyId, Surplus};
 pub(super) use doubt::Doubt;
+pub(super) use hosts::incompatible_hosts;
 pub(super) use questions::{Answer, Question};
 use rekindle_archive::format::header::Moment;
 use rekindle_ops::runtime::error::{Failure, FailureKind};
@@ -133,17 +134,9 @@ impl SurveyedHost {
             && self.data.as_ref().is_none_or(|data| data.learners.is_empty())
     }
 
-    /// Whether the member's cluster has never had another member. A released host reports only its voters.
-    pub(super) fn has_always_been_alone(&self) -> bool {
-        self.is_founded_alone
-            || (!self.features.relays && self.evidence().is_some_and(|own| own.voters == 1))
-    }
-
-    /// Whether a recovery on this host may have replaced `cluster` with the cluster of the member's data.
-    pub(super) fn may_succeed(&self, cluster: u64) -> bool {
-        // A released host does not report what its recoveries have replaced.
-        self.predecessors.contains(&cluster)
-            || (!self.features.relays && self.facts().is_some_and(|data| !data.has_started_empty()))
+    /// Whether the data that the recovery moved aside on this host has been deleted.
+    pub(super) fn lacks_old_data(&self) -> bool {
+        self.restored.as_ref().is_some_and(|it| it.lacks_old_data)
     }
 
     /// Whether this run has started etcd with the member's data, and etcd has exited.
@@ -308,11 +301,6 @@ impl Survey {
         goal.chosen_source().map_or(is_explicit, |from| matches!(from, "backup" | FROM_KEPT))
     }
 
-    /// Whether this host builds the database for all hosts. A released binary restores a source itself.
-    pub(super) fn builds_database(&self) -> bool {
-        self.reports().all(|report| report.spare_bytes.is_some())
-    }
-
     /// Whether the hosts get their data while the cluster still serves.
     pub(super) fn prepares(&self, goal: &Goal) -> bool {
         self.lack_of_room(goal).is_some_and(|hosts| hosts.is_empty())
@@ -329,19 +317,18 @@ impl Survey {
         }
         let mut hosts = Vec::new();
         for report in self.reports() {
-            let missing = backup.size_max.saturating_sub(report.spare_bytes?);
+            let missing = backup.size_max.saturating_sub(report.spare_bytes);
             hosts.extend((missing > 0).then_some((&*report.name, missing)));
         }
         Some(hosts)
     }
 
     /// Whether this host writes an archive's restore point to its spool before it stops any etcd, so that a
-    /// corrupt object costs no downtime. Hosts of release 474910f read the archive themselves.
+    /// corrupt object costs no downtime.
     pub(super) fn exports_archive(&self, goal: &Goal) -> bool {
-        let has_remote =
-            self.hosts.iter().any(|host| !host.host.is_local() && host.features.frames);
-        let stops_first = self.reports().any(|report| report.is_running) && !self.prepares(goal);
-        has_remote && (stops_first || !self.builds_database())
+        self.hosts.iter().any(|host| !host.host.is_local())
+            && self.reports().any(|report| report.is_running)
+            && !self.prepares(goal)
     }
 
     /// The label of the source that this recovery has already restored on some host.
@@ -354,7 +341,7 @@ impl Survey {
         self.reports().any(|report| report.is_activated)
     }
 
-    /// The ID of the cluster that this recovery has restored. A released host does not report it.
+    /// The ID of the cluster that this recovery has restored. Hosts that have lost its data do not report it.
     pub(super) fn restored_cluster(&self) -> Option<u64> {
         let activated = self.reports().filter(|report| report.is_activated);
         let mut old = activated.clone().filter_map(|report| report.data.as_ref());

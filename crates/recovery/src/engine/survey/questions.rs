@@ -1,11 +1,12 @@
 //! The facts that are collected only if a plan depends on them.
 
 use super::{ArchiveComparison, Commits, Comparison, CopyId, Survey, look_step};
+use crate::engine::RecoverOptions;
 use crate::engine::backup::Backup;
 use crate::engine::goal::Goal;
 use crate::engine::world::{Fetch, World, all_or_first_failure, for_each};
 use crate::etcd_calls::{Query, Reply};
-use crate::member::{HostStep, StepRestore};
+use crate::member::HostStep;
 use rekindle_archive::position::Relation;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
@@ -16,12 +17,11 @@ use rekindle_protocol::exit::Code;
 pub(crate) enum Question {
     /// The data of the members that are running. The answer is in the hosts' reports.
     LiveData,
-    /// Whether these hosts can start etcd with `initial_cluster`: `Lines` that will change on each, or
-    /// `ForcesNewCluster`.
+    /// Whether these hosts can start etcd with `initial_cluster`: `Lines` that will change on each.
     Settings { hosts: Vec<usize>, initial_cluster: String, joins: bool },
     /// What can be salvaged from a host's corrupt data: `Backup`.
     Salvage { host: usize, accept_loss: bool },
-    /// Whether the archive can be read where it will be read, and fits the quota.
+    /// Whether the archive can be read, and fits the quota.
     Restorable,
     /// Whether a restore of a host's data fits the quota.
     Fits(usize),
@@ -56,8 +56,6 @@ pub(crate) enum Answer {
     Flag(bool),
     Revision(i64),
     Lines(Vec<Vec<String>>),
-    /// A host refuses the settings, because its etcd has `--force-new-cluster`.
-    ForcesNewCluster(Box<Failure>),
     Backup(Box<Backup>),
     Comparison(Box<Comparison>),
     Commits(Commits),
@@ -122,11 +120,10 @@ impl Survey {
             Question::Settings { hosts, initial_cluster, joins } => {
                 let lines = for_each(world, hosts, |at| {
                     let host = &self.hosts[*at];
-                    let (initial_cluster, join) =
-                        (initial_cluster.clone(), *joins && host.features.relays);
+                    let (initial_cluster, join) = (initial_cluster.clone(), *joins);
                     world.inspect(&host.host, &HostStep::Compare { initial_cluster, join })
                 });
-                all_or_first_failure(ui, lines).map(Answer::Lines).or_else(read_settings_failure)?
+                Answer::Lines(all_or_first_failure(ui, lines)?)
             }
             Question::Salvage { host, accept_loss } => {
                 let host = &self.hosts[*host];
@@ -136,13 +133,18 @@ impl Survey {
                 Answer::Backup(Box::new(world.fetch(name, Fetch::Step(&host.host, step))?))
             }
             Question::Restorable => {
-                self.check_archive(world, ui, goal)?;
+                if let Some(backup) = self.backup() {
+                    let options = backup.transfer_options(&goal.options, self.reports());
+                    world.check_archive(&options, self.exports_archive(goal))?;
+                }
                 Answer::Done
             }
             Question::Fits(at) => {
-                let options = Backup::default().host_options(&goal.options, self.reports());
-                let (id, restore) = (goal.id.clone(), StepRestore(Box::new(options)));
-                world.inspect(&self.hosts[*at].host, &HostStep::Measure { id, restore })?;
+                let RecoverOptions { compact, bump_revision, quota_backend_bytes, .. } =
+                    goal.options;
+                let id = goal.id.clone();
+                let step = HostStep::Measure { id, compact, bump_revision, quota_backend_bytes };
+                world.inspect(&self.hosts[*at].host, &step)?;
                 Answer::Done
             }
             Question::Carries(hosts) => {
@@ -177,28 +179,5 @@ impl Survey {
                 }
             }
         })
-    }
-
-    fn check_archive(&self, world: &dyn World, ui: &Context, goal: &Goal) -> Result<(), Failure> {
-        let Some(backup) = self.backup() else { return Ok(()) };
-        let is_exported = self.exports_archive(goal);
-        if is_exported || self.builds_database() {
-            let options = backup.transfer_options(&goal.options, self.reports());
-            return world.check_archive(&options, is_exported);
-        }
-        let restore = StepRestore(Box::new(backup.host_options(&goal.options, self.reports())));
-        let step = HostStep::Read { restore };
-        let read = for_each(world, &self.hosts, |host| world.inspect(&host.host, &step));
-        all_or_first_failure(ui, read).map(drop)
-    }
-}
-
-/// Interprets a host's failure of `on-host compare`. Released hosts tell of `--force-new-cluster` only in its
-/// message.
-fn read_settings_failure(failure: Failure) -> Result<Answer, Failure> {
-    if failure.message.contains("--force-new-cluster") {
-        Ok(Answer::ForcesNewCluster(Box::new(failure)))
-    } else {
-        Err(failure)
     }
 }

@@ -86,7 +86,7 @@ impl Survey {
             if cluster.id.is_none() || cluster.id != self.restored_cluster() {
                 listed = roster(&self.restored_voters(), &[], false);
             }
-            // A rollback also concerns the members of the old cluster, and a released host reports no others.
+            // A rollback also concerns the members of the old cluster. Without restored data, no others are known.
             if goal.intent == Intent::Rollback || listed.voters.is_empty() {
                 for old in
                     self.reports().filter_map(|it| it.data.as_ref()).flat_map(|it| &it.members)

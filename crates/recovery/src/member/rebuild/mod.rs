@@ -36,7 +36,7 @@ pub(super) fn answer(context: &Context, input: impl Read) -> Result<(), Failure>
     // The parser's message could quote a key.
     let request = read.ok().and_then(|_| serde_json::from_slice(&line).ok()).ok_or_else(|| {
         Failure::new(Code::Failed, "no valid request arrived on standard input")
-            .remedy("remove -n from --ssh, and install the same version of rekindle on all hosts")
+            .remedy("remove -n from --ssh")
     })?;
     if !rustix::process::geteuid().is_root() {
         return Err(Failure::refused("a rebuild requires root")
@@ -46,8 +46,7 @@ pub(super) fn answer(context: &Context, input: impl Read) -> Result<(), Failure>
     let mut rejected = Vec::new();
     let reached = match request {
         Request::Greet => {
-            let version = env!("CARGO_PKG_VERSION").to_owned();
-            return print_reply(context, &Greeting { version, progress: current_progress()? });
+            return print_reply(context, &Greeting { progress: current_progress()? });
         }
         Request::Inspect(questions) => {
             return print_reply(context, &inspect::inspect(context, &questions));

@@ -7,7 +7,9 @@ use super::{
     Adopt, Api, CONTROLLERS, NodeState, REJECTION_REMEDY, Rejection, Retire, manifest_path, run,
     waiting_path,
 };
+use rekindle_ops::local_etcd::manifest::pod::Pod;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_os::fs::read_small_text;
 use rekindle_protocol::exit::Code;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -195,8 +197,11 @@ pub(super) fn start_controllers() -> Result<(), Failure> {
 /// Fails unless each controller has a leader. [`retire`] has deleted the old leases.
 pub(super) fn check(api: &Api) -> Result<NodeState, Failure> {
     let is_elected = |name: &&str| {
-        std::fs::read_to_string(manifest_path(name)).is_ok_and(|text| {
-            !text.contains("--leader-elect=false") && !text.contains("--leader-elect-resource-")
+        let pod = read_small_text(manifest_path(name)).ok().and_then(|text| Pod::parse(&text));
+        pod.and_then(|pod| pod.resolve_component(name)).is_some_and(|container| {
+            let flags = container.command_flags();
+            flags.get("leader-elect").is_none_or(|value| value != "false")
+                && !flags.keys().any(|flag| flag.starts_with("leader-elect-resource-"))
         })
     };
     for name in CONTROLLERS.into_iter().filter(is_elected) {

@@ -56,7 +56,6 @@ pub(crate) enum Request {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Greeting {
-    pub version: String,
     pub progress: Option<Progress>,
 }
 

@@ -4,7 +4,6 @@
 use super::{Document, Expiring, classify, send, unusable, wrap};
 use crate::store::StoreError;
 use crate::store::http::{Connector, HostLocal, error_response, fatal};
-use crate::store::s3::profile::read_file;
 use bytes::Bytes;
 use http::{Method, Request};
 use object_store::client::{HttpError, HttpRequestBody};
@@ -31,7 +30,7 @@ impl Container {
         let token = match &self.token_file {
             Some(path) => {
                 let unreadable = |error| unusable(format!("reading {}: {error}", path.display()));
-                Some(String::from_utf8_lossy(&read_file(path).map_err(unreadable)?).into_owned())
+                Some(rekindle_os::fs::read_small_text(path).map_err(unreadable)?)
             }
             None => self.token.clone(),
         };

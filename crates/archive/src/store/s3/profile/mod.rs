@@ -133,7 +133,7 @@ pub(super) fn is_true(value: Option<&str>) -> bool {
     value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
-pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     match File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)? as u64 {
         MAX_FILE_BYTES => Err(io::ErrorKind::FileTooLarge.into()),

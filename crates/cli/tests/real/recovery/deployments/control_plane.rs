@@ -2,6 +2,7 @@
 
 use super::host::{Host, NAME, SNAPSHOT};
 use super::kubeadm::{LOCAL, PKI, stacked, while_stopped};
+use crate::compatibility::assert_kubeadm_report;
 use crate::harness::{BINARY, told};
 use rekindle_testkit::Version;
 use serde_json::Value;
@@ -51,6 +52,7 @@ fn a_restore_from_before_a_key_rotation_needs_consent_and_reports_the_api_server
     let output = host.rekindle(1, &[&GO_BACK[..], &flags].concat());
     let (text, json) = (told(&output), serde_json::from_slice::<Value>(&output.stdout).unwrap());
     assert_eq!(json["outcome"]["apiServers"]["ready"], false, "{text}");
+    assert_kubeadm_report("recover", &json);
     assert!(text.contains("Kubernetes is not ready") && !text.contains("Recovered in"), "{text}");
     // The restored cluster was not rolled back.
     assert!(json["outcome"]["revision"].as_u64().unwrap() > 1_000_000_000, "{text}");

@@ -6,6 +6,7 @@ use super::site::{
     ARCHIVE, CONFIG, DATA, ENDPOINT, NODES, RECOVERY_KEY, Site, check_cluster, check_successor,
     patch_node, rebuild_args,
 };
+use crate::compatibility::assert_kubeadm_report;
 use crate::harness::{done, exits};
 use serde_json::{Value, json};
 
@@ -37,6 +38,7 @@ fn needs_sshd_a_lost_site_is_rebuilt_on_hosts_that_differ() {
 
     let report = site.workstation.report(0, &rebuild);
     assert_eq!(report["backups"], "running");
+    assert_kubeadm_report("rebuild", &report);
     check_cluster(&new.each_ref(), &data);
     for (old, new) in pairs {
         check_successor(new, old);

@@ -2,6 +2,7 @@
 
 use super::host::Host;
 use super::site::{ARCHIVE, DATA, NODES, RECOVERY_KEY, Site, check_cluster, check_successor};
+use crate::compatibility::assert_kubeadm_report;
 use crate::harness::{DEADLINE, done, exits};
 use rekindle_testkit::poll_again;
 use serde_json::{Value, json};
@@ -74,7 +75,9 @@ fn needs_sshd_a_lost_host_is_replaced_under_constant_writes() {
     assert!(new.is_fresh());
 
     let acknowledged = while_writing(&third, || {
-        assert_eq!(first.report(0, &replace)["backups"], "running");
+        let report = first.report(0, &replace);
+        assert_eq!(report["backups"], "running");
+        assert_kubeadm_report("replace --host", &report);
     });
     let stored = new.names(DATA);
     assert!(acknowledged.len() > 1);

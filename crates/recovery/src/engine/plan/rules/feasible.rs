@@ -5,7 +5,7 @@ use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Step, Stop, 
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::Question;
 use crate::etcd_calls::{ClusterView, MemberState, MemberView};
-use crate::member::{HostStep, Obstacle};
+use crate::member::Obstacle;
 use crate::plan::members::{is_quorum, quorum};
 use crate::plan::recover::Voter;
 use crate::remedy::Action;
@@ -29,11 +29,6 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
                 survey.reports().flat_map(|host| host.obstacles_if(moves_data)),
             )
             .map_err(Objection::passed_on)?;
-            if let Some(why) = planner.cannot_compact().filter(|_| goal.options.compact) {
-                let failure = Failure::refused(why)
-                    .remedy("upgrade rekindle on those hosts, or remove --compact");
-                return Err(Objection::new(Reason::CannotCompact, failure).into());
-            }
             if planner.restores(draft) {
                 can_be_decrypted(
                     planner,
@@ -51,15 +46,15 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
                 .map_err(Objection::passed_on)?;
             can_be_decrypted(planner, source.missing_key())?;
             planner.ask(planner.restored_settings())?;
-            hosts_can_receive(planner, source)?;
+            hosts_can_receive(planner)?;
             match source {
                 Source::Backup(backup) if backup.is_archive() => {
                     _ = planner.ask(Question::Restorable)?;
                 }
-                Source::Host(at) if survey.hosts[*at].features.relays => {
+                Source::Host(at) => {
                     _ = planner.ask(Question::Fits(*at))?;
                 }
-                _ => {}
+                Source::Backup(_) => {}
             }
         }
         Kind::Resume => restored_data_is_a_quorum(planner, draft)?,
@@ -99,12 +94,8 @@ fn can_be_decrypted(planner: Planner<'_>, missing_key: Option<&str>) -> Result<(
 }
 
 /// The database travels through the standard input and output of the ssh command.
-fn hosts_can_receive(planner: Planner<'_>, source: &Source) -> Result<(), Stop> {
-    let Planner { survey, goal } = planner;
-    let is_archive = matches!(source, Source::Backup(backup) if backup.is_archive());
-    if is_archive && !survey.builds_database() && !survey.exports_archive(goal) {
-        return Ok(());
-    }
+fn hosts_can_receive(planner: Planner<'_>) -> Result<(), Stop> {
+    let survey = planner.survey;
     let refuse = |why: &str| {
         let failure = Failure::refused(format!("cannot transfer the database over ssh\n{why}"));
         let failure = failure.remedy(
@@ -120,8 +111,7 @@ fn hosts_can_receive(planner: Planner<'_>, source: &Source) -> Result<(), Stop> 
             host.host.name()
         ));
     }
-    let remote =
-        survey.select(|host| !host.host.is_local() && host.features.accepts(&HostStep::Echo));
+    let remote = survey.select(|host| !host.host.is_local());
     if remote.is_empty() {
         return Ok(());
     }
@@ -359,7 +349,7 @@ fn old_data_can_return(planner: Planner<'_>) -> Result<(), Stop> {
         .hosts
         .iter()
         .filter(|host| host.was_running.is_some())
-        .partition(|host| planner.lacks_old_data(host));
+        .partition(|host| host.lacks_old_data());
     if !lacking.is_empty() && !is_quorum(intact.len(), intact.len() + lacking.len()) {
         let names: Vec<_> = lacking.iter().map(|host| &*host.name).collect();
         let message = format!(
@@ -415,20 +405,6 @@ impl Planner<'_> {
         // Fixed settings stay as they are in both cases.
         let joins = joins || self.survey.hosts[at].fixed_settings.is_some();
         Question::Settings { hosts: vec![at], initial_cluster: self.join_settings(at), joins }
-    }
-
-    /// A sentence if a host runs a release that cannot compact.
-    pub(in super::super) fn cannot_compact(&self) -> Option<String> {
-        let old: Vec<_> = self
-            .survey
-            .reports()
-            .filter(|host| !host.features.compacts)
-            .map(|host| &*host.name)
-            .collect();
-        let names = old.join(", ");
-        (!old.is_empty()).then(|| {
-            format!("the rekindle version on the host of {names} is too old to support --compact")
-        })
     }
 
     /// The command that removes a member that is gone.

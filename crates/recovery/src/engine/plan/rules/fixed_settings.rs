@@ -110,7 +110,7 @@ impl<'a> Planner<'a> {
                     host.peer_urls.join(",")
                 ));
             }
-            if host.empty_start != Some(EmptyStart::Joins) || host.is_static_pod() {
+            if host.empty_start != EmptyStart::Joins || host.is_static_pod {
                 warnings.push(format!(
                     "set initial-cluster-state=existing for {name} when you can. Otherwise, it \
                      could start a new, empty cluster if it loses its data again"

@@ -3,12 +3,12 @@
 
 use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Step, Stop};
 use crate::engine::goal::Intent;
-use crate::engine::survey::{Question, SurveyedHost};
+use crate::engine::survey::SurveyedHost;
 use crate::member::{MemberDataReport, StateAfterUndo, VoterSets, VotersAt};
 use crate::plan::members::is_quorum;
 use crate::plan::recover::Voter;
 use crate::remedy::Action;
-use rekindle_ops::runtime::error::{Failure, FailureKind};
+use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
 use std::collections::BTreeSet;
 
@@ -102,18 +102,7 @@ fn forces_no_new_cluster(planner: Planner<'_>, at: usize) -> Result<(), Stop> {
             Failure::refused(message).remedy("remove that flag, and run this command again");
         return Err(Objection::new(Reason::ForcesNewCluster, failure).into());
     }
-    if host.features.relays {
-        return Ok(());
-    }
-    // A released host tells of the flag only by refusing a list of several members.
-    let initial_cluster =
-        format!("{},other=http://other.invalid:2380", planner.survey.initial_cluster());
-    let question = Question::Settings { hosts: vec![at], initial_cluster, joins: false };
-    match planner.answer(question.clone())? {
-        // The list is made up, so the host may refuse it for other reasons.
-        Err(failure) if failure.kind != FailureKind::HostUnreachable => Ok(()),
-        _ => planner.ask(question).map(drop),
-    }
+    Ok(())
 }
 
 /// The data of members that were stopped for inspection may list hosts that the survey did not know.
@@ -264,7 +253,7 @@ impl Planner<'_> {
             .filter(|data| !data.members.is_empty())
             .max_by_key(|it| (it.last_term, it.last_index));
         // The best data directory overrules only what is not newer: its host may have been emptied, or down for a long time.
-        let overrules_until = last.filter(|data| data.alternatives.is_some()).map(|it| it.revision);
+        let overrules_until = last.map(|it| it.revision);
         let backup = match source {
             Source::Backup(backup) => Some(&**backup),
             Source::Host(_) => survey.backup(),
@@ -287,7 +276,7 @@ impl Planner<'_> {
 }
 
 fn voters_of(data: &MemberDataReport) -> VotersAt {
-    let alternatives = data.alternatives.clone().unwrap_or_default();
+    let alternatives = data.alternatives.clone();
     let voters = VoterSets { likely: data.members.clone(), alternatives, learners: Vec::new() };
     VotersAt { revision: data.revision, voters }
 }

@@ -163,9 +163,7 @@ pub(super) fn restored_cluster_was_not_used(planner: Planner<'_>) -> Result<(), 
     }
     let has_finished = goal.options.interrupted.rollback && !survey.holds_any_host();
     let may_be_used = |host: &SurveyedHost| {
-        host.restored.as_ref().map_or(host.is_activated && has_finished, |it| {
-            it.has_writes || (it.has_served && has_finished)
-        })
+        host.restored.as_ref().is_some_and(|it| it.has_writes || (it.has_served && has_finished))
     };
     let (state, flag, statement) = match survey.service(goal).map_err(Objection::passed_on)? {
         Service::Unknown(silent) => return Err(may_be_serving(planner, &silent).into()),

@@ -82,9 +82,9 @@ pub(super) struct HostFacts {
     /// The member lists have a loopback address as this member's peer URL.
     #[arg(long)]
     pub loopback: bool,
-    /// The host has Rekindle 0.1.
+    /// The host has another version of Rekindle.
     #[arg(long)]
-    pub released: bool,
+    pub incompatible: bool,
 
     /// etcd is stopped, and has no data.
     #[arg(long)]

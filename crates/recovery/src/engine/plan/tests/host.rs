@@ -7,7 +7,6 @@ use crate::etcd_calls::Write;
 use crate::member::copies::{CopyState, Origin, RestoredCopy};
 use crate::member::data_dir::DataDirState;
 use crate::member::fault::DataFault;
-use crate::member::features::Features;
 use crate::member::{HostReport, MemberDataReport, Obstacle, ReplayReport, RestoredData};
 use crate::plan::recover::Voter;
 use rekindle_archive::points::MemberEvidence;
@@ -153,23 +152,20 @@ impl Facts {
         report.settings_mismatch = host.misconfigured.then(|| {
             format!("{}: etcd uses the data directory /srv/etcd, not {DATA_DIR}", host.name)
         });
-        if !host.released {
-            self.add_current_fields(host, id, &mut report);
-        }
+        self.add_disk_and_settings(host, id, &mut report);
         report
     }
 
-    /// Adds what Rekindle 0.1 does not report.
-    fn add_current_fields(&self, host: &HostFacts, id: &str, report: &mut HostReport) {
+    /// Adds what a host knows without reading all of its data.
+    fn add_disk_and_settings(&self, host: &HostFacts, id: &str, report: &mut HostReport) {
         let (data, member) = (&host.data, host.voter().id);
         let [voters, learners] = self.roster(data);
-        report.features = Features::current();
         report.restarts_control_plane = self.cluster.kubeadm;
         report.has_api_server = self.cluster.kubeadm;
         report.has_terminal = host.terminal;
         report.client_urls = vec![host.client_url()];
-        report.spare_bytes = Some(u64::MAX);
-        report.empty_start = Some(EmptyStart::Joins);
+        report.spare_bytes = u64::MAX;
+        report.empty_start = EmptyStart::Joins;
         let holder = host.fenced.as_deref().unwrap_or(id);
         report.set_aside = format!("{DATA_DIR}.fenced-{holder}").into();
         report.contents = Some(match host {
@@ -209,7 +205,7 @@ impl Facts {
         if host.fixed {
             report.fixed_settings =
                 Some("the start command may not pass its variables to etcd".to_owned());
-            report.empty_start = Some(EmptyStart::Unknown);
+            report.empty_start = EmptyStart::Unknown;
         }
         report.is_left_out = host.left_out;
         report.rebuild = host.rebuilt.as_deref().map(rebuild_record);
@@ -219,12 +215,10 @@ impl Facts {
         report.backup_of_fence =
             host.chosen.clone().map(Into::into).filter(|_| host.fenced.is_some());
         report.forces_new_cluster = host.force_new_cluster.then(|| "etcd.service".to_owned());
-        report.obstacles.extend(host.lacks_certificate.then(|| Obstacle {
-            message: format!("{}: etcd's --cert-file /etc/etcd/tls.crt does not exist", host.name),
-            remedy: "restore that file; etcd cannot start without it".to_owned(),
-            is_blocking: true,
-            is_only_for_moves: false,
-            suggestions: Vec::new(),
+        report.obstacles.extend(host.lacks_certificate.then(|| {
+            let message =
+                format!("{}: etcd's --cert-file /etc/etcd/tls.crt does not exist", host.name);
+            Obstacle::new(message, &"restore that file; etcd cannot start without it".into(), true)
         }));
         if host.is_activated() {
             let [voters, _] = self.roster(&host.present_data());
@@ -254,7 +248,7 @@ impl Facts {
             cluster: data.cluster,
             member: host.voter().id,
             first: if data.restored { 2 } else { 1 },
-            restored: Some(data.restored),
+            restored: data.restored,
             prints: (2..=data.revision).map(print).collect(),
             last_term: 2,
             last_index: data.index() + host.skipped + host.wal,
@@ -263,9 +257,8 @@ impl Facts {
             revision: data.revision,
             sound: !host.corrupt && host.corrupt_wal.is_none(),
             members,
-            alternatives: Some(Vec::new()),
             learners,
-            replay: (host.wal > 0 && !host.released).then_some(replay),
+            replay: (host.wal > 0).then_some(replay),
             ..MemberDataReport::default()
         }
     }

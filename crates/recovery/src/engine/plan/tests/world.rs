@@ -71,6 +71,11 @@ impl World for ScenarioWorld<'_> {
                 .of_kind(FailureKind::HostUnreachable)
                 .remedy("check that ssh reaches the host")
         })?;
+        if facts.incompatible {
+            return Err(Failure::refused(format!("{address}: that host has another version"))
+                .of_kind(FailureKind::IncompatibleHost)
+                .remedy(format!("copy this binary to {address}")));
+        }
         let host = Host {
             connection,
             target: if facts.name == LOCAL_MEMBER { LOCAL_HOST } else { address }.to_owned(),
@@ -105,14 +110,15 @@ impl World for ScenarioWorld<'_> {
         Ok(Vec::new())
     }
 
-    fn change_host(&self, _: &Permit, _: &Host, _: HostChange<'_>) -> Result<Vec<u8>, Failure> {
+    fn change_host(&self, _: &Permit, _: &Host, _: HostChange) -> Result<Vec<u8>, Failure> {
         unreachable!("the planner has no permit")
     }
 
     fn build_on(
         &self,
         _: &Permit,
-        _: &[(&Host, HostStep)],
+        _: &[&Host],
+        _: &HostStep,
         _: &RestoreOptions,
     ) -> Result<Vec<Vec<u8>>, Failure> {
         unreachable!("the planner has no permit")
