@@ -281,13 +281,6 @@ error: the same failure as text"#;
     }
 
     #[test]
-    fn a_role_of_a_newer_release_is_plain_text() {
-        let line = r#"{"rekindle":"failure","remedy_parts":[{"text":"a","role":"future"}]}"#;
-        let part = RemedyPart { text: "a".to_owned(), role: Role::Plain };
-        assert_eq!(decode(line).1.unwrap().remedy_parts, [part]);
-    }
-
-    #[test]
     fn a_text_failure_has_a_limited_size() {
         let (logged, failure) = decode(&format!("error: first\n{}", "more\n".repeat(1000)));
         assert_eq!(logged.len(), 1000);

@@ -122,7 +122,7 @@ impl SupervisedProcess for CaptureProcess<'_> {
         for (flag, value) in [
             ("flush-interval", capture.flush_interval.to_string()),
             ("base-interval", bases),
-            ("witness-interval", capture.witness_interval.to_string()),
+            ("hash-check-interval", capture.witness_interval.to_string()),
             ("journal", capture.journal.to_string()),
         ] {
             args.push(format!("--{flag}={value}"));

@@ -123,7 +123,11 @@ pub(crate) enum OperatorCommand {
     Pod(pod::PodArgs),
     /// Find the node's etcd inside a pod that the operator created.
     #[command(hide = true)]
-    Discovery,
+    Discovery {
+        /// Do nothing. The DaemonSets of version 0.4 have a container with this flag.
+        #[arg(long, hide = true)]
+        compare: bool,
+    },
     #[command(hide = true)]
     RestoreJob(restore_job::RestoreJobArgs),
 }
@@ -163,7 +167,8 @@ pub(crate) fn run(context: &Context, args: &OperatorArgs) -> Result<(), Failure>
         Some(OperatorCommand::Backup(args)) => run_now::backup(args),
         Some(OperatorCommand::Drill(args)) => run_now::drill(args),
         Some(OperatorCommand::Restore(args)) => restore::run(context, args),
-        Some(OperatorCommand::Discovery) => discovery::run(),
+        Some(OperatorCommand::Discovery { compare: false }) => discovery::run(),
+        Some(OperatorCommand::Discovery { compare: true }) => Ok(()),
         Some(OperatorCommand::Pod(args)) => pod::run(context, args),
         Some(OperatorCommand::RestoreJob(args)) => restore_job::run(context, args),
     }

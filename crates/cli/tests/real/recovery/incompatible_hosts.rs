@@ -9,10 +9,12 @@ use serde_json::Value;
 use std::fs;
 use std::process::Command;
 
-/// What `rekindle` is on the hosts of m1 and m2: missing, a version without the protocol number, and a
-/// version with another number.
-const PROGRAMS: [&str; 3] = [
+/// What `rekindle` is on the hosts of m1 and m2: missing, missing behind a wrapper, a version without the
+/// protocol number with and without a terminal, and a version with another number.
+const PROGRAMS: [&str; 5] = [
     "exec /nonexistent/rekindle",
+    "/nonexistent/rekindle || exit 1",
+    "echo \"error: unexpected argument '--protocol' found\"; exit 2",
     "echo \"error: unexpected argument '--protocol' found\" >&2; exit 2",
     "exec sh -c \"$(printf %s \"$2\" | sed 's/--protocol=/--protocol=99/')\"",
 ];
@@ -24,12 +26,12 @@ fn on_m0(scene: &Scene, program: &str, line: &str) -> Command {
     scene.script(
         "bin/ssh",
         &format!(
-            "mkdir -p {home}-$1; cd {home}-$1\n\
+            "while [ \"$1\" = -o ]; do shift 2; done\n\
+             mkdir -p {home}-$1; cd {home}-$1\n\
              set -- \"$1\" \"$(printf %s \"$2\" | sed \"s/m0.yaml/$1.yaml/\")\"\n\
              case \"$2\" in ./rekindle-* | cat*) exec sh -c \"$2\";; esac\n{program}"
         ),
     );
-    scene.script("bin/scp", &format!("cp \"$1\" {home}-${{2%%:*}}/${{2#*:}}"));
     let line = format!("PATH={bin}:$PATH; {line}");
     pasted(&line, scene.path("").as_ref())
 }
@@ -58,7 +60,7 @@ fn remove_copies(scene: &Scene) {
 fn a_recovery_is_refused_until_the_printed_commands_have_copied_the_binary() {
     let scene = Scene::new(3).with_later_writes();
     let other_ssh = format!("--ssh={}", scene.path("bin/ssh"));
-    for (program, flags) in PROGRAMS.into_iter().zip(["", &other_ssh, ""]) {
+    for (program, flags) in PROGRAMS.into_iter().zip(["", &other_ssh].into_iter().cycle()) {
         let words =
             format!("recover {}@6 --allow-healthy-cluster --yes {flags}", scene.path("archive"));
         let (recover, before) = (command(&scene, &words), scene.revision());

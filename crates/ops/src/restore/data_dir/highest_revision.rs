@@ -43,7 +43,7 @@ pub fn highest_configured_revision(context: &Context) -> Revision {
 }
 
 /// The highest revision in the source, in its archive or else in this host's, and in the data directories being replaced.
-/// An explicit `--highest-revision` takes precedence.
+/// The revision that a recovery has found takes precedence.
 pub(super) fn known_revision(
     context: &Context,
     source: &Source,

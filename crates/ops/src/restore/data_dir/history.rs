@@ -30,7 +30,7 @@ pub enum KeepHistory {
 }
 
 impl KeepHistory {
-    /// The history that `--compact` and `--compact-revision` select.
+    /// The history that the options select.
     pub fn from_flags(compact: bool, compact_revision: Option<i64>) -> Self {
         match (compact, compact_revision.and_then(Revision::new)) {
             (true, _) => Self::LiveOnly,

@@ -134,17 +134,16 @@ pub struct RevisionOptions {
     /// data.
     #[arg(long)]
     pub mark_compacted: bool,
-    /// Highest revision that the cluster is known to have reached [default: read from the archive
-    /// and the data directory]. `rekindle recover` passes the same value to every host.
-    #[arg(long, hide = true, value_name = "REVISION")]
+    /// Highest revision that the cluster is known to have reached, if a recovery has surveyed the hosts.
+    #[arg(skip)]
     pub highest_revision: Option<i64>,
     /// Restore only the current version of each key, and mark all old revisions as compacted. A restore that bumps the
     /// revision always does this. Use it for a backup of a cluster that exceeded its quota (NOSPACE).
     #[arg(long)]
     pub compact: bool,
     /// Compact the restored data at this revision instead of the compact revision recorded in
-    /// the change log; 0 keeps all key versions. `rekindle recover` passes the same value to every host.
-    #[arg(long, hide = true, value_name = "REVISION")]
+    /// the change log; 0 keeps all key versions. A recovery sets it.
+    #[arg(skip)]
     pub compact_revision: Option<i64>,
 }
 

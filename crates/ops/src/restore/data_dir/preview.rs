@@ -38,7 +38,7 @@ pub struct Preview {
 }
 
 /// Resolves an archive's restore point or a snapshot, and checks it. The bump exceeds both
-/// `--highest-revision` and the archive's revisions. Changes nothing.
+/// the highest known revision and the archive's revisions. Changes nothing.
 ///
 /// # Errors
 /// The source is unusable, the options conflict, or the database would exceed the quota.

@@ -15,6 +15,8 @@ pub(super) const PROGRAM: &str = "rekindle";
 pub(super) const HOME_COPY: &str = concat!("./rekindle-", env!("CARGO_PKG_VERSION"));
 /// The place for a host that must have the binary in its PATH.
 const INSTALLED: &str = "/usr/local/bin/rekindle";
+/// The advice for a host with another architecture, or with a `noexec` mount.
+const PACKAGE: &str = ". If it cannot run there, install the package of this version";
 
 /// How this binary gets to another host.
 pub(super) struct Installer {
@@ -29,8 +31,8 @@ impl Installer {
     /// Adds the way to copy this binary to the failure of the host `target`.
     pub(super) fn advise(&self, target: &str, failure: Failure) -> Failure {
         let (destination, then) = match &*self.remote_command {
-            DEFAULT_REMOTE_COMMAND => (HOME_COPY, ""),
-            PROGRAM => (INSTALLED, ""),
+            DEFAULT_REMOTE_COMMAND => (HOME_COPY, PACKAGE),
+            PROGRAM => (INSTALLED, PACKAGE),
             _ => (HOME_COPY, ". Install it there as the program that --remote-command runs"),
         };
         let copy = self.copy_command(target, destination).purpose("copy this binary to the host");
@@ -43,16 +45,14 @@ impl Installer {
         ))
     }
 
+    /// The copy takes its name only if it runs on that host. A rename also works while the old binary runs.
     fn copy_command(&self, target: &str, destination: &str) -> ShellCommand {
-        // scp has other options than ssh, and another syntax for IPv6 addresses.
-        if self.ssh == ["ssh"] && !target.contains(':') {
-            let to = format!("{target}:{destination}");
-            return ShellCommand::new("scp").location(self.binary.display()).arg(to);
-        }
-        let ssh = self.ssh.iter().map(String::as_str).chain([target]).map(shell_quote);
+        // A terminal would change the bytes.
+        let ssh = self.ssh.iter().map(String::as_str).filter(|word| !["-t", "-tt"].contains(word));
+        let new = format!("{destination}.new");
         let line = format!(
-            "{} \"cat >{destination} && chmod +x {destination}\" <{}",
-            Vec::from_iter(ssh).join(" "),
+            "{} \"cat >{new} && chmod +x {new} && {new} --version && mv {new} {destination}\" <{}",
+            Vec::from_iter(ssh.chain([target]).map(shell_quote)).join(" "),
             shell_quote(&self.binary.to_string_lossy())
         );
         ShellCommand::new("sh").arg("-c").arg(line)

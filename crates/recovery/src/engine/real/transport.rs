@@ -378,7 +378,7 @@ impl Transport {
             let failure = Failure::of_child(Code::from_exit_code(status.code()), failure);
             // A version without the protocol number rejects the flag.
             if failure.kind == FailureKind::IncompatibleHost
-                || (failure.code == Code::Usage && failure.message.contains(PROTOCOL_FLAG))
+                || failure.message.contains(PROTOCOL_FLAG)
             {
                 return self.incompatible("that host has another version of Rekindle");
             }
@@ -402,6 +402,8 @@ impl Transport {
                  'sudo /usr/local/bin/rekindle'",
             );
         }
+        // The loader, and wrappers such as doas, name the program that they cannot run.
+        let names_program = last_line.as_ref().is_some_and(|line| line.contains("rekindle: "));
         let why = |silent: &str| {
             let why = last_line.filter(|_| status.code().is_some());
             why.unwrap_or_else(|| format!("{silent} ({status})"))
@@ -411,9 +413,11 @@ impl Transport {
             (Route::Ssh { .. }, Some(255)) => {
                 self.unreachable(&why("ssh could not connect, or lost the connection"))
             }
-            // The shell cannot execute the program, or does not find it.
-            (Route::Ssh { .. }, Some(126 | 127)) => {
-                self.incompatible(why("rekindle was not found"))
+            // A usage error on standard output, or a program that is missing, not executable or truncated.
+            (Route::Ssh { .. }, Some(code))
+                if names_program || matches!(code, 2 | 126 | 127 | 135 | 139) =>
+            {
+                self.incompatible(why("that host cannot run this version of Rekindle"))
             }
             _ => self
                 .failure(why("the call to Rekindle on that host failed without an error message")),

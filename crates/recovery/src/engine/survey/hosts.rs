@@ -35,7 +35,7 @@ impl Survey {
                     self.unreached.push(UnreachedHost { member: None, failure });
                 }
                 Err(failure) if failure.kind == FailureKind::IncompatibleHost => {
-                    incompatible.push(failure)
+                    incompatible.push(failure);
                 }
                 Err(failure) => return Err(failure),
             }
