@@ -10,7 +10,7 @@ use serde::Deserialize;
 use std::time::Duration;
 
 /// Timeout for an endpoint to report its identity.
-pub(super) const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The part of the health state file that lists the members.
 #[derive(Deserialize)]

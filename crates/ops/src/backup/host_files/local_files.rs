@@ -7,7 +7,7 @@ use super::local_member;
 use super::needs::{Importance, MemberIdentity, Needs};
 use super::tree::LocalTree;
 use crate::access::agent::is_agent_job;
-use crate::local_etcd::{Selector, discover};
+use crate::local_etcd::{LocalEtcd, Selector, discover};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text::format_bytes;
@@ -21,6 +21,7 @@ const PATHS_SHOWN_MAX: usize = 20;
 
 pub(super) struct LocalFiles {
     pub found: CollectedFiles,
+    pub etcd: Option<LocalEtcd>,
     /// The paths that must exist.
     listed: Vec<String>,
     /// The selected files that a component needs.
@@ -71,7 +72,7 @@ impl LocalFiles {
             }
         }
         let needed = selection.needed.into_iter().collect();
-        Self { found, listed: selection.listed, needed, required }
+        Self { found, etcd, listed: selection.listed, needed, required }
     }
 
     pub(super) fn nothing_to_save(&self) -> Failure {

@@ -14,6 +14,7 @@ mod local_files;
 mod local_member;
 mod needs;
 mod read_back;
+mod replaced;
 mod restore;
 mod save;
 mod site;

@@ -8,7 +8,7 @@ use super::needs::MemberIdentity;
 use crate::access::agent::AgentWriter;
 use crate::access::archive::open_configured;
 use crate::access::cluster;
-use crate::access::discovery::cached_members;
+use crate::access::discovery::{IDENTIFY_TIMEOUT, cached_members};
 use crate::access::key_files::unlock;
 use crate::runtime::calls::CallRunner;
 use crate::runtime::context::Context;
@@ -119,6 +119,8 @@ pub(super) struct Reader<'a> {
     connection: Option<(CallRunner, Client)>,
     /// The cluster's members, as it lists them or as the agent last saw them. A base backup can be
     /// a day old, and would still have a member that was removed.
+    pub list: Option<MemberList>,
+    /// The started members of `list`.
     pub members: Option<Vec<MemberIdentity>>,
 }
 
@@ -126,17 +128,23 @@ impl<'a> Reader<'a> {
     pub(super) fn new(context: &'a Context, archive: &'a Archive) -> Self {
         let settings = context.cluster().filter(|_| context.archive(archive.store()).is_some());
         let client = settings.and_then(|settings| Some(cluster::check(context, settings).ok()?.0));
-        let mut connection = CallRunner::new(Arc::default()).ok().zip(client);
-        let listed =
-            connection.as_ref().and_then(|(calls, client)| ask(calls, client.known_members()));
-        let remembered =
-            connection.as_ref().and_then(|(_, it)| cached_members(context).remembered_list(it));
-        connection.take_if(|_| listed.is_none());
-        let members = listed.filter(|list| !list.is_from_proxy()).or(remembered);
-        let members = members.map(|MemberList { members, .. }| {
+        let (mut connection, mut list) = (None, None);
+        if let Some((calls, given)) = CallRunner::new(Arc::default()).ok().zip(client) {
+            let remembered = cached_members(context).remembered_list(&given);
+            let answer = ask_members(&calls, &given, remembered.as_ref());
+            let (client, listed) = answer.unzip();
+            connection = client.map(|client| (calls, client));
+            list = listed.filter(|list| !list.is_from_proxy()).or(remembered);
+        }
+        let members = list.clone().map(|MemberList { members, .. }| {
             started(members.into_iter().map(|member| (member.name, member.peer_urls)))
         });
-        Self { context, archive, connection, members: members.filter(|it| !it.is_empty()) }
+        Self { context, archive, connection, list, members: members.filter(|it| !it.is_empty()) }
+    }
+
+    /// Whether the cluster has answered, so that its members are not only remembered.
+    pub(super) fn has_answer(&self) -> bool {
+        self.connection.is_some()
     }
 
     /// Checks the `newest` files of each host. Also returns the data, if it was read again.
@@ -289,6 +297,23 @@ fn ask<T>(
 ) -> Option<T> {
     let answer = async { Ok::<_, Failure>(tokio::time::timeout(CLUSTER_TIMEOUT, question).await) };
     calls.wait(answer).ok()?.ok()?.ok()
+}
+
+/// The member list, and the client that has received it. If the `given` endpoints do not answer,
+/// the `remembered` members are asked.
+fn ask_members(
+    calls: &CallRunner,
+    given: &Client,
+    remembered: Option<&MemberList>,
+) -> Option<(Client, MemberList)> {
+    if let Some(list) = ask(calls, given.known_members()) {
+        return Some((given.disconnected(), list));
+    }
+    let remembered = remembered?;
+    let all = ask(calls, async { Ok(given.discover(remembered, IDENTIFY_TIMEOUT).await) })?;
+    let others = all.only(|endpoint| given.given().all(|it| it.endpoint() != endpoint)).ok()?;
+    let list = ask(calls, others.known_members())?;
+    Some((others, list))
 }
 
 /// The members that have started, by name. A member that was only added has no name, and no host yet.

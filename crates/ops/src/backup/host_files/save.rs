@@ -5,6 +5,7 @@ use super::collect::CollectedFiles;
 use super::last_save::{LastSave, SavedFiles};
 use super::local_files::LocalFiles;
 use super::read_back::{Reader, forced_save, gap_advice, summary};
+use super::replaced::ensure_not_replaced;
 use super::{local_hostname, parse_host};
 use crate::access::agent::is_agent_job;
 use crate::access::archive::open_archive;
@@ -75,6 +76,7 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
     }
     let local =
         LocalFiles::read(context, &host, &absolute_paths(paths)?, reader.members.as_deref());
+    ensure_not_replaced(context, local.etcd.as_ref(), &reader)?;
     let files = &local.found.files;
     let mut saved = None;
     if !files.entries.is_empty() {

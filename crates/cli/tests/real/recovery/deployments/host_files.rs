@@ -2,7 +2,7 @@
 //! that it, `agent --check` and `doctor` report.
 
 use super::host::{ARCHIVE, Host, NAME, manifest};
-use super::kubeadm::{LOCAL, PKI, stacked};
+use super::kubeadm::{LOCAL, PKI, member_flags, stacked};
 use crate::harness::{DEADLINE, told};
 use rekindle_testkit::certs::Ca;
 use rekindle_testkit::{Version, poll_again};
@@ -12,6 +12,7 @@ use std::time::Instant;
 
 const CONFIG: &str = "--config=/etc/rekindle/config.yaml";
 const INIT: [&str; 4] = ["init", ARCHIVE, "--yes", "--listen=off"];
+const STATE_DIR: &str = "/var/lib/rekindle/clusters/main";
 const POLICY: &str = "/var/lib/extra/audit-policy.yaml";
 const KUBELET_PEM: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 
@@ -52,6 +53,19 @@ fn gaps(host: &Host) -> Vec<Value> {
     let mut findings = json_of(host, &["doctor"])["findings"].as_array().unwrap().clone();
     findings.retain(|finding| finding["name"] == "HostFilesIncomplete");
     findings
+}
+
+fn member_id(host: &Host, name: &str) -> String {
+    let members = host.etcdctl(LOCAL, &["member", "list"]);
+    members.lines().find(|line| line.contains(name)).unwrap().split(',').next().unwrap().to_owned()
+}
+
+/// Runs `etcdctl member`. etcd refuses until it has been connected to its peers for five seconds.
+fn change_members(host: &Host, endpoint: &str, args: &[&str]) {
+    let deadline = Instant::now() + DEADLINE;
+    while !host.try_etcdctl(endpoint, &[&["member"], args].concat()).status.success() {
+        assert!(poll_again(deadline), "etcd refuses {args:?}");
+    }
 }
 
 #[test]
@@ -172,14 +186,8 @@ fn init_is_complete_only_without_a_gap_and_names_the_remaining_hosts() {
     host.paste(&format!("mv policy {POLICY}; mv key {key}"));
     assert_eq!(json_of(&host, &INIT)["remainingHosts"], json!(["node2 (127.0.0.12)"]));
     // The base backup still has the member.
-    let members = host.etcdctl(LOCAL, &["member", "list"]);
-    let id = members.lines().find(|line| line.contains("node2")).unwrap().split(',').next();
-    // etcd removes no member until it has been connected to its peers for five seconds.
-    let deadline = Instant::now() + DEADLINE;
-    while !host.try_etcdctl(LOCAL, &["member", "remove", id.unwrap()]).status.success() {
-        assert!(poll_again(deadline), "etcd does not remove the member");
-    }
-    host.etcdctl(LOCAL, &["put", "/after", "1"]);
+    change_members(&host, LOCAL, &["remove", &member_id(&host, "node2")]);
+    host.etcdctl(LOCAL, &["endpoint", "health"]);
     assert_eq!(gaps(&host), [] as [Value; 0]);
 }
 
@@ -207,4 +215,44 @@ fn doctor_reports_another_ca_and_corrupt_files_until_its_advice_is_followed() {
         fs::write(path, bytes).unwrap();
     }
     follow_advice("corrupt");
+}
+
+#[test]
+fn a_replaced_host_that_has_returned_saves_no_files() {
+    const SURVIVOR: &str = "127.0.0.12:2379";
+    const NEW_PEER_URL: &str = "https://127.0.0.13:2380";
+    let mut host = control_plane(2);
+    host.rekindle(0, &INIT);
+    // The configuration has only this host's endpoint, and the agent's checks remember the others.
+    let state = format!("--state={STATE_DIR}/health.json");
+    host.paste(&format!("mkdir -p {STATE_DIR}; rekindle check {CONFIG} {state}"));
+    change_members(&host, SURVIVOR, &["remove", &member_id(&host, NAME)]);
+    change_members(&host, SURVIVOR, &["add", NAME, "--peer-urls", NEW_PEER_URL]);
+    // The new member has not started, so it may still do so on this host.
+    let save = ["save-files", ARCHIVE, CONFIG, "--force"];
+    host.rekindle(0, &save);
+
+    let mut flags = member_flags(PKI, 2, 0);
+    flags.retain(|flag| !flag.starts_with("--name=") && !flag.starts_with("--initial-cluster="));
+    flags.extend([
+        format!("--name={NAME}"),
+        format!("--initial-cluster=node2=https://127.0.0.12:2380,{NAME}={NEW_PEER_URL}"),
+        "--initial-cluster-state=existing".to_owned(),
+    ]);
+    host.start_remote_etcd(&flags);
+    host.etcdctl("127.0.0.13:2379", &["put", "/replaced", "1"]);
+    let backups = || fs::read_dir(host.path(&format!("{ARCHIVE}/host/{NAME}"))).unwrap().count();
+    let before = backups();
+    let refusal = told(&host.rekindle(4, &save));
+    assert!(refusal.contains(NEW_PEER_URL) && refusal.contains("this host off"), "{refusal}");
+    assert_eq!(backups(), before);
+}
+
+#[test]
+fn a_member_whose_peer_url_was_updated_saves_its_files() {
+    let host = control_plane(1);
+    host.rekindle(0, &INIT);
+    let id = member_id(&host, NAME);
+    change_members(&host, LOCAL, &["update", &id, "--peer-urls=https://127.0.0.13:2380"]);
+    host.rekindle(0, &["save-files", ARCHIVE, CONFIG, "--force"]);
 }
