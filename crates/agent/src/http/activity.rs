@@ -1,10 +1,9 @@
-//! The write activity in the API, and the restore point just before a deletion.
+//! The write activity in the API.
 
 use super::Server;
 use super::request::ApiRequest;
 use super::response::Reply;
 use crate::state::activity::{Activity, Bucket, Deletion, Period, Restore};
-use crate::state::restore_points::ArchivePoints;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -48,36 +47,4 @@ pub(super) fn activity(server: &Server, req: &ApiRequest) -> Result<Reply, Reply
     let to = req.time("to")?.unwrap_or(req.now);
     let activity = of_cluster(server, req)?;
     Ok(Reply::json(&ActivityView::new(&activity, Period { from, to })))
-}
-
-/// The deletion that a request selects.
-#[derive(Debug)]
-pub(super) struct SelectedDeletion {
-    pub deletion: Deletion,
-    /// The restore point as `CLUSTER:REVISION`, or `None` if it must be selected by time.
-    pub point: Option<String>,
-}
-
-/// Returns the deletion that the `deletion` and `at` parameters select together.
-pub(super) fn selected_deletion(
-    server: &Server,
-    req: &ApiRequest,
-    points: &ArchivePoints,
-) -> Result<Option<SelectedDeletion>, Reply> {
-    let Some((revision, at)) = req.field("deletion").zip(req.time("at")?) else { return Ok(None) };
-    let activity = of_cluster(server, req)?;
-    let mut deletions = activity.deletions(Period { from: at, to: Timestamp::MAX }).into_iter();
-    let found = deletions.find(|deletion| {
-        deletion.second_before() == at && revision.parse() == Ok(deletion.revision_before)
-    });
-    Ok(found.map(|deletion| {
-        // A standby's listing can end minutes before the archive does.
-        let is_after_listing = points.newest().is_some_and(|newest| newest.at <= deletion.began);
-        let is_in_log = points.spans.iter().any(|span| {
-            span.from <= deletion.began
-                && (span.first..=span.last).contains(&deletion.revision_before)
-        });
-        let point = activity.point_before(deletion).filter(|_| is_in_log || is_after_listing);
-        SelectedDeletion { deletion: deletion.clone(), point }
-    }))
 }

@@ -5,6 +5,7 @@ use super::member::Member;
 use super::request::ApiRequest;
 use super::response::Reply;
 use super::restore_commands::{ClusterCommands, Command};
+use super::selection::Selection;
 use crate::jobs::records::{self, Outcome, Record};
 use crate::monitor::overview::{self, ClusterView, Standing};
 use crate::state::alert::Alarm;
@@ -61,7 +62,7 @@ pub(super) struct PointsView {
     /// Time when the agent last listed the archive. The response also includes changes that were
     /// backed up after that time.
     pub listed: Timestamp,
-    /// The newest restore point.
+    /// The end of the listed backups. The route `moment` returns the point that a restore selects.
     pub newest: Option<Restorable>,
     /// Time ranges in which the cluster can be restored to any second.
     pub spans: Vec<Span>,
@@ -109,6 +110,10 @@ pub(super) struct BaseView {
 pub(super) struct MomentView {
     /// The restore point that would be restored.
     pub restorable: Restorable,
+    /// The text after the `@` that selects exactly this restore point.
+    pub point: String,
+    /// The warnings of a restore from this point, and any failure of the storage.
+    pub warnings: Vec<String>,
     /// Commands that use this restore point.
     pub commands: Vec<Command>,
 }
@@ -376,47 +381,24 @@ pub(super) fn points(server: &Server, req: &ApiRequest) -> ApiResult {
     }))
 }
 
-/// Resolves `at` to a restore point of the archive, with the commands that restore it.
-pub(super) fn moment_view(
-    server: &Server,
-    req: &ApiRequest,
-    archive: &Archive,
-    points: &ArchivePoints,
-    at: Option<Timestamp>,
-) -> Result<Option<MomentView>, Reply> {
-    let Some(restorable) = points.at(at.unwrap_or(Timestamp::MAX)) else { return Ok(None) };
-    let selected = super::activity::selected_deletion(server, req, points)?;
-    let began = selected.as_ref().map(|it| it.deletion.began);
-    let exact = selected.and_then(|it| Some((it.point?, it.deletion.revision_before)));
-    let (restorable, commands) = server.with_cluster(req, |_, state| {
-        let around = state.capture.as_ref().map(|capture| capture.revisions_around(restorable.at));
-        let commands = ClusterCommands::new(server, state);
-        let undo = commands.zip(began).and_then(|(it, began)| it.undo(archive, began));
-        let with_undo =
-            |others: Option<Vec<_>>| undo.into_iter().chain(others.unwrap_or_default()).collect();
-        if let Some((point, revision)) = exact {
-            let commands = commands.map(|it| it.restore_point(archive, Some(&point)));
-            let restorable = Restorable { revision, revision_max: revision, ..restorable };
-            return (restorable, with_undo(commands));
-        }
-        let commands = with_undo(commands.map(|it| it.restore(archive, at)));
-        (restorable.narrowed_to(around.unwrap_or_default()), commands)
-    })?;
-    Ok(Some(MomentView { restorable, commands }))
-}
-
 pub(super) fn moment(server: &Server, req: &ApiRequest) -> ApiResult {
-    let (archive, _, points) = server.select_archive(req)?;
-    let at = req.time("at")?;
-    let nothing = || {
-        Reply::error(
-            404,
-            "no restore point exists at or before the requested time",
-            "choose a later time",
-        )
+    let selection = Selection::of(server, req)?;
+    let resolved = selection.resolve(server, req)?;
+    let (_, _, points) = server.select_archive(req)?;
+    // Without the private key, the listing bounds what the resolver cannot determine.
+    let listed = points.at(req.time("at")?.unwrap_or(Timestamp::MAX));
+    let restorable = Restorable {
+        at: resolved.time.or(listed.map(|listed| listed.at)).unwrap_or_default(),
+        revision: resolved.revision.or(listed.map(|listed| listed.revision)).unwrap_or_default(),
+        revision_max: resolved
+            .revision
+            .or(listed.map(|listed| listed.revision_max))
+            .unwrap_or_default(),
+        continuous: listed.is_some_and(|listed| listed.continuous),
     };
-    let found = moment_view(server, req, &archive, &points, at)?;
-    found.map(|found| Reply::json(&found)).ok_or_else(nothing)
+    let commands = selection.commands(server, req, &resolved)?;
+    let warnings = selection.storage_failure.into_iter().chain(resolved.warnings).collect();
+    Ok(Reply::json(&MomentView { restorable, point: resolved.point, warnings, commands }))
 }
 
 pub(super) fn members_view(server: &Server, req: &ApiRequest) -> Result<MembersView, Reply> {

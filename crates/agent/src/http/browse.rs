@@ -11,10 +11,11 @@ use super::response::Reply;
 use crate::jobs::{JobWork, jobs_of};
 use crate::log::Level;
 use crate::supervisor::saved_config_path;
-use crate::text::format_rfc3339;
+use jiff::Timestamp;
 use rekindle_config::{Archive, Role};
 use rekindle_k8s::ObjectKey;
 use rekindle_os::child::{ChildOutput, OUTPUT_MAX};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::io;
 use std::sync::Arc;
@@ -53,9 +54,20 @@ pub(super) fn in_chosen_history(request: &ApiRequest, position: &str) -> Option<
     Some(format!("{history}:{position}"))
 }
 
+/// The output of `rekindle archive resolve`.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct ResolvedPoint {
+    /// The text after the `@` that selects exactly this data.
+    pub point: String,
+    /// `revision` and `time` may be unknown on a host without the private key.
+    pub revision: Option<i64>,
+    pub time: Option<Timestamp>,
+    pub warnings: Vec<String>,
+}
+
 /// An archive that is being inspected for one request.
 pub(super) struct ArchiveBrowser<'a> {
-    server: &'a Server,
+    pub server: &'a Server,
     pub request: &'a ApiRequest,
     pub archive: Archive,
 }
@@ -73,8 +85,25 @@ impl<'a> ArchiveBrowser<'a> {
     }
 
     fn point(&self, fields: PointFields) -> Result<String, Reply> {
-        let time = self.request.time(fields.time)?.map(format_rfc3339);
+        let time = self.request.time(fields.time)?.map(|time| time.to_string());
         Ok(self.request.point(fields.point)?.or(time).unwrap_or_else(|| "latest".to_owned()))
+    }
+
+    /// Resolves a restore point as a restore does. With `base`, `point` is the time of the base
+    /// backup that has this revision.
+    pub(super) fn resolve(&self, point: &str, base: Option<i64>) -> Result<ResolvedPoint, Reply> {
+        let base = base.map(|revision| format!("--base={revision}"));
+        let args: Vec<_> = ["archive", "resolve"].into_iter().chain(base.as_deref()).collect();
+        parse_output(&self.run_command(&args, &[&format!("{}@{point}", self.archive.place)])?)
+    }
+
+    /// Resolves the restore point to show. Also returns the request with that exact point, because
+    /// `latest` may mean another one a moment later.
+    pub(super) fn pin(&self) -> Result<(ResolvedPoint, ApiRequest), Reply> {
+        let resolved = self.resolve(&self.point(AT)?, None)?;
+        let mut request = self.request.clone();
+        request.fields.insert(0, (AT.point.to_owned(), resolved.point.clone()));
+        Ok((resolved, request))
     }
 
     /// Lists the writes between two restore points. The list has no values.
@@ -222,7 +251,14 @@ impl<'a> ArchiveBrowser<'a> {
                 "the result is too large",
                 "use a longer prefix to select fewer keys",
             )),
-            Ok(ended) => Ok(ended),
+            Ok(mut ended) => {
+                // Advice must name the user's configuration, not the agent's private copy.
+                if let Some(remedy) = ended.failure.as_mut().and_then(|it| it.remedy.as_mut()) {
+                    *remedy =
+                        remedy.replace(&config, &self.server.settings.config.to_string_lossy());
+                }
+                Ok(ended)
+            }
             Err(error) => {
                 let message =
                     format!("cannot start a rekindle process to read the archive: {error}");

@@ -5,6 +5,7 @@ use super::pages::Page;
 use super::request::ApiRequest;
 use super::response::Reply;
 use super::routes::{self, Handler, Route};
+use super::selection::{self, Occasion};
 use crate::jobs::records::now;
 use axum::body::Body;
 use axum::http::{Method, Uri};
@@ -19,8 +20,6 @@ use tokio::sync::OwnedSemaphorePermit;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between keep-alive events. The browser reports a lost connection after missing a few.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum duration of a stream. The browser then reconnects and is authenticated again.
-const STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// A client that is subscribed to a page.
 struct Subscriber {
@@ -30,7 +29,6 @@ struct Subscriber {
     route: &'static Route,
     /// Digests of the page parts that the client has.
     part_digests: Vec<String>,
-    started_at: Instant,
     last_keep_alive: Instant,
     _permit: OwnedSemaphorePermit,
 }
@@ -65,46 +63,46 @@ pub(super) fn subscribe(server: Arc<Server>, request: ApiRequest) -> Reply {
     let drawn = request.time("drawn").ok().flatten().unwrap_or(request.now);
     let page =
         ApiRequest { rendered_at: drawn, ..ApiRequest::new(&uri, &[], cluster, request.principal) };
-    let (began, beat) = (Instant::now(), Instant::now());
     let subscriber = Subscriber {
         server,
         request: page,
         route,
         part_digests: known,
-        started_at: began,
-        last_keep_alive: beat,
+        last_keep_alive: Instant::now(),
         _permit: place,
     };
     let events = stream::unfold(subscriber, |mut subscriber| async move {
-        let events = subscriber.next().await?;
+        let events = subscriber.next().await;
         Some((Ok::<_, Infallible>(events), subscriber))
     });
     Reply::stream("text/event-stream", Body::from_stream(events))
 }
 
 impl Subscriber {
-    /// Waits for the next changes or keep-alive event. Returns `None` when the stream has expired.
-    async fn next(&mut self) -> Option<String> {
+    /// Waits for the next changes or keep-alive event.
+    async fn next(&mut self) -> String {
         loop {
+            self.request.now = now();
+            if matches!(self.route.handler, Handler::SelectionPage(_)) {
+                selection::prepare(&self.server, &self.request, Occasion::LiveUpdate).await;
+            }
             let events = self.changes();
             if !events.is_empty() {
                 self.last_keep_alive = Instant::now();
-                return Some(events);
+                return events;
             }
             if self.last_keep_alive.elapsed() >= KEEP_ALIVE_INTERVAL {
                 self.last_keep_alive = Instant::now();
-                return Some("event: beat\ndata:\n\n".to_owned());
-            }
-            if self.started_at.elapsed() >= STREAM_LIFETIME {
-                return None;
+                return "event: beat\ndata:\n\n".to_owned();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     fn changes(&mut self) -> String {
-        let Handler::Page(call) = self.route.handler else { return String::new() };
-        self.request.now = now();
+        let (Handler::Page(call) | Handler::SelectionPage(call)) = self.route.handler else {
+            return String::new();
+        };
         let Ok(Page { parts, .. }) = call(&self.server, &self.request) else {
             return String::new();
         };

@@ -3,8 +3,8 @@
 //! Every endpoint is an entry in [`routes`](routes::ROUTES). That table drives access control,
 //! which runs before any handler, and also the OpenAPI description and the tests.
 //!
-//! Invariants: an anonymous request never causes a request to a cluster or a storage backend, and
-//! no request restores or deletes anything.
+//! Invariants: only a request that may view the dashboard causes a request to a cluster or a storage
+//! backend, and no request restores or deletes anything.
 
 mod activity;
 mod api;
@@ -22,6 +22,7 @@ mod requests;
 mod response;
 mod restore_commands;
 mod routes;
+mod selection;
 #[cfg(test)]
 mod tests;
 
@@ -44,6 +45,7 @@ use rekindle_os::reload::FileWatch;
 use request::ApiRequest;
 use response::Reply;
 use routes::{Handler, Route};
+use selection::{Answers, Occasion};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -98,6 +100,9 @@ struct Server {
     /// Limits requests that read an archive. Separate from `disk_permits`, so that unresponsive
     /// storage does not block local reads.
     archive_permits: Semaphore,
+    /// Limits the runs of the resolver. Those of pages may outlive their requests.
+    resolver_permits: Arc<Semaphore>,
+    answers: Mutex<Answers>,
     /// Limits live update streams.
     stream_permits: Arc<Semaphore>,
 }
@@ -129,6 +134,8 @@ pub fn start(settings: ServerSettings, shared: SharedState) -> io::Result<Socket
         bad_token_limiter: Mutex::new(RateLimiter::new(BAD_TOKEN_LOG_RATE.0, BAD_TOKEN_LOG_RATE.1)),
         disk_permits: Semaphore::new(BLOCKING_REQUESTS_MAX),
         archive_permits: Semaphore::new(BLOCKING_REQUESTS_MAX),
+        resolver_permits: Arc::new(Semaphore::new(BLOCKING_REQUESTS_MAX)),
+        answers: Mutex::default(),
         stream_permits: Arc::new(Semaphore::new(LIVE_STREAMS_MAX)),
     });
     let router = Router::new().fallback(serve).with_state(server);
@@ -167,7 +174,7 @@ async fn handle(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
         AccessLevel::Open => Principal::default(),
         _ => match server.authorize(peer, &head.headers, &head.method, needs, now) {
             Ok(principal) => principal,
-            Err(reply) => return reply.or_sign_in_form(head.uri.path()),
+            Err(reply) => return reply.or_sign_in_form(&head.uri),
         },
     };
     let (route, cluster) = match found {
@@ -186,26 +193,49 @@ async fn handle(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
         return pages::browsing_disabled(server, &req).unwrap_or_else(|reply| reply);
     }
     server.audit(route, &req);
-    let request = Request::from_parts(head, body);
-    if let Some(reply) = proxy::forward(server, route, &req, request).await {
-        return reply;
+    let headers = head.headers.clone();
+    let forwarded = proxy::forward(server, route, &req, Request::from_parts(head, body)).await;
+    if matches!(route.handler, Handler::Live) {
+        let principal = req.principal.clone();
+        let reply = forwarded.unwrap_or_else(|| live::subscribe(Arc::clone(server), req));
+        let (server, peer) = (Arc::clone(server), peer.clone());
+        // A sign-out, an expired session or a changed token ends the stream before its next event.
+        return reply.stream_while(move || {
+            let current = server.authorize(&peer, &headers, &Method::GET, needs, Instant::now());
+            current.is_ok_and(|current| current == principal)
+        });
     }
+    match forwarded {
+        Some(reply) => reply,
+        None => run_handler(server, route, req).await,
+    }
+}
+
+async fn run_handler(server: &Arc<Server>, route: &Route, req: ApiRequest) -> Reply {
+    if matches!(route.handler, Handler::SelectionPage(_)) {
+        selection::prepare(server, &req, Occasion::Load).await;
+    }
+    let reads_archive = route.access == AccessLevel::NamedUser;
+    let permits = if reads_archive { &server.archive_permits } else { &server.disk_permits };
     match route.handler {
         Handler::Immediate(call) => call(server, &req).unwrap_or_else(|reply| reply),
-        Handler::Page(call) => match call(server, &req) {
+        Handler::Page(call) | Handler::SelectionPage(call) => match call(server, &req) {
             Ok(page) => pages::render_page(server, &req, page),
             Err(reply) => reply,
         },
         Handler::Blocking(call) => {
-            run_blocking(server, needs, move |server| call(server, &req)).await
+            run_blocking(server, permits, move |server| call(server, &req)).await
+        }
+        Handler::Selection(call) => {
+            run_blocking(server, &server.resolver_permits, move |server| call(server, &req)).await
         }
         Handler::BlockingPage(call) => {
-            run_blocking(server, needs, move |server| {
+            run_blocking(server, permits, move |server| {
                 call(server, &req).map(|page| pages::render_page(server, &req, page))
             })
             .await
         }
-        Handler::Live => live::subscribe(Arc::clone(server), req),
+        Handler::Live => Reply::internal_error(),
     }
 }
 
@@ -213,15 +243,10 @@ async fn handle(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
 /// concurrency.
 async fn run_blocking(
     server: &Arc<Server>,
-    needs: AccessLevel,
+    permits: &Semaphore,
     work: impl FnOnce(&Server) -> Result<Reply, Reply> + Send + 'static,
 ) -> Reply {
-    let places = if needs == AccessLevel::NamedUser {
-        &server.archive_permits
-    } else {
-        &server.disk_permits
-    };
-    let Ok(_place) = places.acquire().await else { return Reply::internal_error() };
+    let Ok(_permit) = permits.acquire().await else { return Reply::internal_error() };
     let server = Arc::clone(server);
     match tokio::task::spawn_blocking(move || panics::catch(|| work(&server))).await {
         Ok(Ok(Ok(reply) | Err(reply))) => reply,

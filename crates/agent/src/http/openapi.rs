@@ -43,8 +43,13 @@ const FIELDS: &[(&str, &str, FieldType)] = &[
     (
         "deletion",
         "The `revisionBefore` of a deletion. If `at` is the second before that deletion began, the \
-         commands select that revision where the archive allows it.",
+         commands select that revision.",
         FieldType::Text,
+    ),
+    (
+        "base",
+        "The revision of a base backup. Selects that backup, if `at` is exactly its time.",
+        FieldType::Pattern("^[0-9]{0,18}$"),
     ),
     ("from", "Start of the time range.", FieldType::Time),
     ("to", "End of the time range.", FieldType::Time),

@@ -4,7 +4,8 @@ use super::auth::Refusal;
 use super::pages;
 use axum::body::Body;
 use axum::http::header::{self, HeaderName, HeaderValue};
-use axum::http::{Response, StatusCode};
+use axum::http::{Response, StatusCode, Uri};
+use futures_util::StreamExt;
 use maud::Markup;
 use rekindle_protocol::diagnostics::CommandFailure;
 use schemars::JsonSchema;
@@ -36,7 +37,7 @@ enum Content {
 }
 
 /// An error response.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub(super) struct Fault {
     /// Description of the error.
     pub error: String,
@@ -122,6 +123,23 @@ impl Reply {
         }
     }
 
+    /// Returns the error of an error response.
+    pub(super) fn into_fault(self) -> Fault {
+        self.as_error().cloned().unwrap_or_default()
+    }
+
+    /// Ends a streamed response at the first chunk for which `is_allowed` is false.
+    pub(super) fn stream_while(mut self, is_allowed: impl Fn() -> bool + Send + 'static) -> Self {
+        let body = match &mut self.body {
+            Content::Stream(body) => body,
+            Content::Proxied(response) => response.body_mut(),
+            Content::Bytes(_) | Content::Error(_) => return self,
+        };
+        let chunks = std::mem::take(body).into_data_stream();
+        *body = Body::from_stream(chunks.take_while(move |_| std::future::ready(is_allowed())));
+        self
+    }
+
     /// Whether the status is 400 Bad Request.
     pub(super) fn is_bad_request(&self) -> bool {
         self.status == 400
@@ -141,13 +159,14 @@ impl Reply {
         self
     }
 
-    /// Replaces a 401 response with the sign-in form if `path` is a dashboard page.
-    pub(super) fn or_sign_in_form(self, path: &str) -> Self {
+    /// Replaces a 401 response with the sign-in form if `uri` is a dashboard page.
+    pub(super) fn or_sign_in_form(self, uri: &Uri) -> Self {
+        let path = uri.path();
         if self.status != 401 || path.starts_with("/api/") || path == "/live" {
             return self;
         }
-        let headers = self.headers;
-        Self { status: 401, headers, ..Self::html(pages::sign_in(path, false)) }
+        let next = uri.path_and_query().map_or(path, |target| target.as_str());
+        Self { status: 401, headers: self.headers, ..Self::html(pages::sign_in(next, false)) }
     }
 
     pub(super) fn into_response(self, is_api: bool) -> Response<Body> {

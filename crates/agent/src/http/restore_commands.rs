@@ -3,7 +3,6 @@
 use super::Server;
 use crate::monitor::overview::Destination;
 use crate::state::ClusterState;
-use crate::text::format_rfc3339;
 use jiff::Timestamp;
 use rekindle_config::{Archive, Cluster};
 use rekindle_os::command::ShellCommand;
@@ -71,11 +70,6 @@ impl<'a> ClusterCommands<'a> {
         }
     }
 
-    /// Returns the commands that restore the state at `at`, or the newest state if `at` is `None`.
-    pub(super) fn restore(&self, archive: &Archive, at: Option<Timestamp>) -> Vec<Command> {
-        self.restore_point(archive, at.map(format_rfc3339).as_deref())
-    }
-
     /// Returns the command that undoes the incident that `began` at this time. It needs a
     /// cluster that is serving requests.
     pub(super) fn undo(&self, archive: &Archive, began: Timestamp) -> Option<Command> {
@@ -87,23 +81,23 @@ impl<'a> ClusterCommands<'a> {
         self.state.health.outage().is_none().then_some(Command { does, command })
     }
 
-    /// Like [`Self::restore`], for a restore point in the form that follows the `@`.
-    pub(super) fn restore_point(&self, archive: &Archive, at: Option<&str>) -> Vec<Command> {
-        let point = format!("{}@{}", archive.place, at.unwrap_or("latest"));
+    /// Returns the commands for a resolved restore point. `is_newest` if the user selected none.
+    pub(super) fn restore(&self, archive: &Archive, point: &str, is_newest: bool) -> Vec<Command> {
+        let point = format!("{}@{point}", archive.place);
         let shown =
             |does, command| Command { does, command: self.reading(archive, command).to_string() };
         let on_point = |subcommand| ShellCommand::rekindle(subcommand).location(&point);
         let is_down = self.state.health.outage().is_some();
-        let (source, does) = match (is_down, at) {
+        let (source, does) = match (is_down, is_newest) {
             // Without a point, `recover` prefers the members' own data if it is newer.
-            (true, None) => (
+            (true, true) => (
                 &archive.place,
                 "Recover the cluster from the members' data or from this backup, whichever loses \
                  less. The command prints its plan and asks for confirmation.",
             ),
-            (true, Some(_)) => (
+            (true, false) => (
                 &point,
-                "Recover the entire cluster to this time, even if a member has newer data. The \
+                "Recover the entire cluster to this point, even if a member has newer data. The \
                  command prints its plan and asks for confirmation.",
             ),
             (false, _) => (
@@ -148,7 +142,7 @@ mod tests {
     use std::sync::Arc;
 
     /// Returns the commands for an encrypted archive.
-    fn commands(is_down: bool, at: &str) -> Vec<String> {
+    fn commands(is_down: bool) -> Vec<String> {
         let yaml = "clusters:\n- {name: prod, endpoints: ['a:1', 'b:1'], archives: [{place: '/my backup'}]}\n";
         let cluster = &Config::parse(yaml).unwrap().clusters[0];
         let mut state = ClusterState::default();
@@ -161,16 +155,16 @@ mod tests {
         let lost = Finding { name: FindingKind::NoQuorum, ..Finding::default() };
         state.health.report.findings.extend(is_down.then_some(lost));
         let commands = ClusterCommands { config: Path::new("/c.yaml"), cluster, state: &state };
-        let commands = commands.restore(&cluster.archives[0], at.parse().ok());
+        let commands = commands.restore(&cluster.archives[0], "x.base:7", true);
         commands.into_iter().map(|shown| shown.command).collect()
     }
 
     #[test]
     fn commands_fit_the_state_of_the_cluster() {
         let also = "--identity IDENTITY-FILE --config /c.yaml --config-cluster prod";
-        let point = "'/my backup@2026-11-20T10:00:00Z'";
+        let point = "'/my backup@x.base:7'";
         assert_eq!(
-            commands(false, "2026-11-20T10:00:00.5Z"),
+            commands(false),
             [
                 format!(
                     "rekindle recover --all-members {point} --allow-healthy-cluster --dry-run {also}"
@@ -183,8 +177,7 @@ mod tests {
                 format!("rekindle archive export {point} snapshot.db {also}"),
             ]
         );
-        assert!(commands(false, "")[1].contains("@latest"));
-        let down = commands(true, "");
+        let down = commands(true);
         assert_eq!(down[1], format!("rekindle recover --all-members '/my backup' {also}"));
         assert!(!down.concat().contains("put-back"));
     }

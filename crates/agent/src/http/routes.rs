@@ -42,6 +42,10 @@ pub(super) enum Handler {
     Blocking(fn(&Server, &ApiRequest) -> Result<Reply, Reply>),
     /// Like `Blocking`, but renders a page.
     BlockingPage(fn(&Server, &ApiRequest) -> Result<pages::Page, Reply>),
+    /// Like `Blocking`, but resolves the selected restore point.
+    Selection(fn(&Server, &ApiRequest) -> Result<Reply, Reply>),
+    /// Like `Page`, after the selected restore point was resolved.
+    SelectionPage(fn(&Server, &ApiRequest) -> Result<pages::Page, Reply>),
     /// Streams the changes of a page while the client is connected.
     Live,
 }
@@ -202,9 +206,9 @@ pub(super) const ROUTES: &[Route] = &[
     api_route(
         "/api/v1/clusters/{cluster}/moment",
         "Get the restore point for a time, and the commands that restore it.",
-        &["archive", "at", "deletion"],
+        &["archive", "at", "point", "base", "deletion"],
         schema::<api::MomentView>,
-        Handler::Immediate(api::moment),
+        Handler::Selection(api::moment),
     ),
     api_route(
         "/api/v1/clusters/{cluster}/activity",
@@ -349,8 +353,8 @@ pub(super) const ROUTES: &[Route] = &[
     page(
         "/clusters/{cluster}/points",
         "Show the restore points on a time axis.",
-        &["archive", "from", "to", "at", "deletion"],
-        Handler::Page(pages::points),
+        &["archive", "from", "to", "at", "point", "base", "deletion"],
+        Handler::SelectionPage(pages::points),
     ),
     browse_route(
         "/clusters/{cluster}/inside",

@@ -36,23 +36,29 @@ function told(slider) {
   return at;
 }
 
-// Updates that wait for the release of the mouse button, by the ID of their part.
+// Updates that wait until the user has finished with their part, by the ID of that part.
 const postponed = new Map();
 
 function put(id, html) {
   const part = document.getElementById(id);
-  // The browser drops a click if its target is replaced while the button is down.
-  if (part?.matches(':active')) return void postponed.set(id, html);
+  if (!part) return;
+  const held = part.contains(document.activeElement) ? document.activeElement : null;
+  // The browser drops a click if its target is replaced, and cannot restore the cursor in a time field.
+  if (part.matches(':active') || held?.matches('input, select')) return void postponed.set(id, html);
   postponed.delete(id);
-  const held = document.activeElement;
-  // Do not replace a part while the user is editing a field in it.
-  if (!part || (part.contains(held) && held.matches('input, select'))) return;
   const open = [...part.querySelectorAll('details')].map((it) => it.open);
-  const place = part.contains(held) ? [...part.querySelectorAll('a, button, summary, code')].indexOf(held) : -1;
+  const edited = part.querySelectorAll('[data-edited]');
+  const controls = () => [...part.querySelectorAll(held?.tagName ?? 'a')];
+  const place = controls().indexOf(held);
   part.innerHTML = html;
   part.querySelectorAll('details').forEach((it, number) => (it.open = open[number] ?? false));
+  // Keep the field itself, because a time that is half typed has no value yet.
+  for (const field of edited) document.getElementById(field.id)?.replaceWith(field);
   ready(part);
-  if (place >= 0) part.querySelectorAll('a, button, summary, code')[place]?.focus();
+  if (!held) return;
+  // Entries can be added above the focused one.
+  const same = controls().filter((it) => it.textContent === held.textContent);
+  (same.length === 1 ? same[0] : controls()[place])?.focus({ preventScroll: true });
 }
 
 function connected(is) {
@@ -81,19 +87,22 @@ function listen() {
   });
   source.onerror = () => {
     connected(false);
+    // A stream does not tell why it ended. If the session has ended, the page becomes the sign-in form.
+    fetch('/api/v1/status', { method: 'HEAD' }).then((answer) => answer.status === 401 && location.reload(), () => {});
     // The browser reconnects automatically, unless the server refused the request.
     if (source.readyState === EventSource.CLOSED) setTimeout(listen, 5000);
   };
 }
 
-let visits = 0;
+let loading;
 
 // Loads another view of the same page, keeping the scroll position and focus.
 async function visit(url, keep) {
-  const number = ++visits;
-  const html = await fetch(url).then((answer) => answer.ok && answer.text()).catch(() => null);
+  loading?.abort();
+  const { signal } = (loading = new AbortController());
+  const html = await fetch(url, { signal }).then((answer) => answer.ok && answer.text()).catch(() => null);
   // Answers can arrive in any order. Show only the view that the user selected last.
-  if (number !== visits) return;
+  if (signal.aborted) return;
   if (!html) return void (location.href = url);
   const page = new DOMParser().parseFromString(html, 'text/html');
   const focused = document.activeElement?.id;
@@ -133,6 +142,11 @@ document.addEventListener('click', (event) => {
 });
 document.addEventListener('input', (event) => {
   if (event.target.id === 'slider') document.getElementById('at').value = told(event.target);
+  else event.target.dataset.edited = '';
+});
+document.addEventListener('keydown', (event) => {
+  // A time field reports no input until all its parts are filled in.
+  if (event.target.matches('input:not(#slider)') && event.key !== 'Tab') event.target.dataset.edited = '';
 });
 document.addEventListener('change', (event) => {
   if (event.target.id === 'slider') event.target.form.requestSubmit();

@@ -51,8 +51,8 @@ fn minutes_ago(number: i64) -> Timestamp {
 }
 
 fn cluster() -> ClusterState {
-    let yaml =
-        "clusters:\n- {name: prod, endpoints: ['h:1'], archives: [{place: /backup, prune: {}}]}\n";
+    let yaml = "clusters:\n- {name: prod, endpoints: ['h:1'], archives: [{place: /backup, prune: {}}], \
+         healthCheck: {enabled: false}}\n";
     let cluster = Config::parse(yaml).unwrap().clusters.remove(0);
     let base = |number: i64| BasePoint {
         id: number.unsigned_abs(),
@@ -498,7 +498,7 @@ fn remote_clusters_use_local_access_control() {
     for path in
         ["/clusters/far/points?at=1", "/live?of=/clusters/far&known=a", "/api/v1/clusters/far"]
     {
-        assert_eq!(get(path).2, format!("Some(\"far\") GET {path} b\"\""));
+        assert!(get(path).2.contains(&format!("Some(\"far\") GET {path} b\"\"")), "{path}");
         assert_eq!(send_request(&served, "GET", path, &[], "").0, 401, "{path}");
     }
     assert_eq!(send_request(&served, "GET", "/metrics", &[], "").2, "None GET /metrics b\"\"");

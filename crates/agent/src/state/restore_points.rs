@@ -102,7 +102,7 @@ impl Stored {
     }
 }
 
-/// The restore point that would be used for a requested time.
+/// A restore point, or an estimate of it from a listing of the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Restorable {
@@ -114,20 +114,6 @@ pub struct Restorable {
     pub revision_max: i64,
     /// Whether the cluster can be restored to any second around this time.
     pub continuous: bool,
-}
-
-impl Restorable {
-    /// Narrows the revision range with bounds from another source. The bounds are ignored if they
-    /// contradict the range or the restore point is not continuous.
-    #[must_use]
-    pub(crate) fn narrowed_to(self, (low, high): (Option<i64>, Option<i64>)) -> Self {
-        let revision = self.revision.max(low.unwrap_or(i64::MIN));
-        let revision_max = self.revision_max.min(high.unwrap_or(i64::MAX));
-        match self.continuous && revision <= revision_max {
-            true => Self { revision, revision_max, ..self },
-            false => self,
-        }
-    }
 }
 
 impl ArchivePoints {
@@ -289,19 +275,6 @@ mod tests {
         check(9999, Some((600, 120, 120, false)));
         assert_eq!(points().newest().unwrap().revision, 120);
         assert_eq!(ArchivePoints::default().newest(), None);
-    }
-
-    #[test]
-    fn bounds_narrow_only_continuous_points() {
-        let told = |moment, between| {
-            let found = points().at(at(moment)).unwrap().narrowed_to(between);
-            (found.revision, found.revision_max)
-        };
-        assert_eq!(told(250, (Some(40), Some(42))), (40, 42));
-        assert_eq!(told(250, (None, Some(31))), (30, 31));
-        // Bounds from another timeline are ignored.
-        assert_eq!(told(250, (Some(70), Some(80))), (30, 60));
-        assert_eq!(told(400, (Some(60), Some(65))), (70, 70));
     }
 
     /// A listing can be minutes old, so newer changes are added from the capture status.

@@ -120,6 +120,7 @@ pub(super) const COMMANDS: &[Row] = &[
     ]),
     Row::new("archive forget").archive(BeforeKey).traits(&[Writes]),
     Row::new("archive import").archive(Second).traits(&[Writes, TakesNoPoint]),
+    Row::new("archive resolve").traits(&[IgnoresFormat]),
     Row::listed("prune-snapshots", MAINTAIN, "Delete old snapshot files").traits(&[Writes]),
     Row::listed("records", MAINTAIN, "Show the results of the agents' jobs")
         .traits(&[UsesDefaultConfig, IgnoresIdentity]),

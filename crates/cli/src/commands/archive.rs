@@ -13,6 +13,7 @@ use rekindle_ops::archive::probe::{self, ProbeOptions};
 use rekindle_ops::archive::prune::{self, PruneOptions};
 use rekindle_ops::archive::rekey::{self, RekeyOptions};
 use rekindle_ops::archive::repair::{self, RepairOptions};
+use rekindle_ops::archive::resolve::{self, ResolveOptions};
 use rekindle_ops::archive::stats::{self, StatsOptions};
 use rekindle_ops::archive::undelete::{self, UndeleteOptions};
 use rekindle_ops::archive::verify::{self, VerifyOptions};
@@ -48,6 +49,9 @@ pub(crate) enum ArchiveCommand {
     RemoveName(Box<point_names::RemoveNameOptions>),
     Forget(Box<ForgetArgs>),
     Import(Box<ImportArgs>),
+    /// Print the restore point that a restore would use, as JSON for the dashboard.
+    #[command(hide = true)]
+    Resolve(Box<ResolveOptions>),
 }
 
 /// Create an empty archive.
@@ -245,6 +249,7 @@ pub(crate) fn run(context: &Context, args: &ArchiveArgs) -> Result<(), Failure> 
         ArchiveCommand::Undelete(args) => {
             print_report(&undelete::run(context, &args.options)?, args.output.format())
         }
+        ArchiveCommand::Resolve(options) => resolve::run(context, options),
         ArchiveCommand::Import(args) => import::run(context, args),
     }
 }

@@ -11,6 +11,7 @@ pub mod probe;
 pub mod prune;
 pub mod rekey;
 pub mod repair;
+pub mod resolve;
 pub mod stats;
 pub mod undelete;
 pub mod verify;

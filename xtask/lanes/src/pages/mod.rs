@@ -1,10 +1,11 @@
 //! Tests the dashboard in a real browser for page size and accessibility, and takes screenshots.
 
 pub mod browser;
+mod real_agent;
 mod screenshots;
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command as Process, ExitCode};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use browser::{Browser, ENTER, LEFT, TAB};
 pub const COMMAND: Command = Command {
     name: "pages",
     help: "
-Usage: cargo xtask pages [--screenshots]
+Usage: cargo xtask pages [--screenshots | --agent BINARY]
 
 Serves 200 simulated clusters and visits every page with Chromium, at phone, laptop and desktop widths,
 in the light and dark themes. Screenshots are saved in target/pages. The command fails if:
@@ -29,6 +30,9 @@ in the light and dark themes. Screenshots are saved in target/pages. The command
 - axe-core finds an accessibility violation, or a control cannot be reached by keyboard
 - a page exceeds 200 KiB, shifts its layout, or overflows, also with a long URL in each of its texts
 - schemathesis gets a response that does not match the OpenAPI description
+- a command that a real agent offers fails, or restores other data than the page selected
+
+With --agent, it only tests the real agent, with this rekindle binary.
 
 `cargo xtask bench --only dashboard` measures the speed of the pages and the API.
 
@@ -86,41 +90,48 @@ const NO_USERS_PAGES: [(&str, &str); 2] = [
 
 fn run(mut args: Parser) -> Result<ExitCode> {
     let mut only_screenshots = false;
+    let mut only_agent = None;
     while let Some(arg) = args.next()? {
         match arg {
             lexopt::Arg::Long("screenshots") => only_screenshots = true,
+            lexopt::Arg::Long("agent") => only_agent = Some(PathBuf::from(args.value()?)),
             _ => return Err(arg.unexpected().into()),
         }
     }
     packages::install(&PACKAGES)?;
-    let program = checkout::build_workspace("fleet")?;
     let interrupt = Interrupt::listen()?;
     let folder = tempfile::tempdir()?;
     let pictures = checkout::root().join("target/pages");
     fs::create_dir_all(&pictures)?;
     let browser = Browser::start(folder.path(), &interrupt)?;
-    let faults = match only_screenshots {
-        true => screenshots::save_all(&browser, &program, folder.path(), &pictures, &interrupt)
-            .map(|()| Vec::new()),
-        false => check_all(&browser, &program, folder.path(), &pictures, &interrupt),
-    }?;
+    let axe = fs::read_to_string(tools::folder("axe-core")?.join("axe.min.js"))?;
+    let visit = Visit { browser: &browser, axe: &axe, pictures: &pictures };
+    let (folder, mut faults) = (folder.path(), Vec::new());
+    if let Some(rekindle) = only_agent {
+        faults = real_agent::check(&visit, &rekindle, folder, &interrupt)?;
+    } else if only_screenshots {
+        let fleet = checkout::build_workspace("fleet")?;
+        screenshots::save_all(&browser, &fleet, folder, &pictures, &interrupt)?;
+    } else {
+        let rekindle = checkout::build_workspace("rekindle")?;
+        faults.extend(check_all(&visit, &checkout::build_workspace("fleet")?, folder, &interrupt)?);
+        faults.extend(real_agent::check(&visit, &rekindle, folder, &interrupt)?);
+    }
     println!("screenshots are in {}", pictures.display());
     faults.iter().for_each(|fault| println!("FAULT {fault}"));
     Ok(if faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs every check, and returns the problems found.
+/// Checks the pages of the simulated clusters, and returns the problems found.
 fn check_all(
-    browser: &Browser,
+    visit: &Visit<'_>,
     program: &Path,
     folder: &Path,
-    pictures: &Path,
     interrupt: &Interrupt,
 ) -> Result<Vec<String>> {
-    let axe = fs::read_to_string(tools::folder("axe-core")?.join("axe.min.js"))?;
+    let browser = visit.browser;
     let (agent, url, token) = serve(program, folder, &["200"], interrupt)?;
     browser.look(1024, false)?;
-    let visit = Visit { browser, axe: &axe, pictures };
     browser.open(&url)?;
     let mut faults = visit.page("sign-in")?;
     sign_in(browser, &token, interrupt)?;

@@ -2,7 +2,7 @@
 //! times.
 
 use super::candidates::candidate_links;
-use super::parts::{absolute_time, command, table};
+use super::parts::{absolute_time, command, table, warning_list};
 use super::{Page, Part};
 use crate::http::Server;
 use crate::http::browse::{
@@ -51,7 +51,12 @@ pub(in crate::http) fn value(server: &Server, request: &ApiRequest) -> Result<Pa
     let browser = ArchiveBrowser::new(server, request)?;
     let may = request.principal.has_role(Role::SeeSecrets);
     let is_shown = request.field("secrets") == Some("shown");
-    let value = browser.value(key).map(|value| html! { pre tabindex="0" { (value) } });
+    // A point that a restore refuses can still be inspected, but gets no command.
+    let (resolved, pinned) = browser.pin().ok().unzip();
+    let archive = browser.archive.clone();
+    let exact = ArchiveBrowser { server, request: pinned.as_ref().unwrap_or(request), archive };
+    let value = exact.value(key).map(|value| html! { pre tabindex="0" { (value) } });
+    let is_restorable = resolved.is_some() && value.is_ok();
     let is_ambiguous = value.as_ref().is_err_and(|reply| ambiguity(reply).is_some());
     let history = browser.history(key).and_then(|it| parse_output::<History>(&it));
     let history = history.map(|history| versions(request, key, &history));
@@ -63,11 +68,12 @@ pub(in crate::http) fn value(server: &Server, request: &ApiRequest) -> Result<Pa
         h1 { (name.as_deref().unwrap_or(key)) }
         (time_form(request, "value", ("key", key)))
         (breadcrumbs(request, key))
+        @if let Some(resolved) = &resolved { (warning_list(&resolved.warnings)) }
         (value.or_else(|reply| inline_error(request, AT, reply))?)
         @if may && !is_shown {
             p { a .button href=(link(request, "value", &[("key", key), ("secrets", "shown")])) { "Show secret values" } }
         }
-        @if !is_ambiguous { (put_back_command(server, &browser, key)?) }
+        @if is_restorable { (put_back_command(server, &exact, key)?) }
         @if !is_ambiguous { (history.or_else(|reply| inline_error(request, AT, reply))?) }
     };
     Ok(page(request, "Backup contents", html))
@@ -127,11 +133,11 @@ pub(in crate::http) fn browsing_disabled(
             pre tabindex="0" { "http:\n  access:\n  - {name: admin, token: TOKEN}" }
             p { "To keep the token out of the configuration, write it to a file and use "
                 code { "token: 'file:PATH'" } ". An encrypted archive also needs its private key in "
-                code { "identities" } "." }
+                code { "identityFiles" } "." }
             h2 { "3. Reload the agent, then sign in with the token" }
             (command(&ShellCommand::new("systemctl").args(["reload", "rekindle"])))
             p { "Without systemd, send SIGHUP to the agent. From then on, the whole dashboard and \
-                 its API require a token." }
+                 its API require a token. Only " code { "/metrics" } " and " code { "/healthz" } " stay open." }
         }
     };
     Ok(super::render_page(server, request, page(request, "Backup contents", html)))
@@ -208,7 +214,7 @@ fn time_form(request: &ApiRequest, page: &str, kept: (&str, &str)) -> Markup {
             @if let Some(chosen) = chosen { span .quiet { "Showing " code { (chosen) } } }
             @if let Some(at) = at {
                 a .button href=(link(request, page, &[kept, ("at", "")])) { "Show newest" }
-                a .button href=(link(request, "changes", &[("at", ""), ("from", &format_rfc3339(at)), (FROM.point, chosen.unwrap_or_default())])) { "Show changes since this time" }
+                a .button href=(link(request, "changes", &[("at", ""), ("from", &at.to_string()), (FROM.point, chosen.unwrap_or_default())])) { "Show changes since this time" }
             }
         }
     }
@@ -339,11 +345,16 @@ fn versions(request: &ApiRequest, key: &str, history: &History) -> Markup {
             // existed.
             format_rfc3339(at.checked_add(jiff::SignedDuration::from_secs(1)).unwrap_or(at))
         });
+        // The next version may be from the same second, so use the revision if the log has it.
+        let revision = (version.time_is == "seen").then(|| version.revision.to_string());
+        let position = revision.as_ref().or(at.as_ref());
+        let point =
+            position.and_then(|position| in_chosen_history(request, position)).or(revision.clone());
         vec![
             then(version),
             html! { (group_digits(version.revision)) },
             what(version),
-            html! { @if let Some(at) = at { a href=(link(request, "value", &[("key", key), ("at", &at), (AT.point, &in_chosen_history(request, &at).unwrap_or_default())])) { "View this version" } } },
+            html! { @if let Some(at) = at { a href=(link(request, "value", &[("key", key), ("at", &at), (AT.point, &point.unwrap_or_default())])) { "View this version" } } },
         ]
     };
     let rows = history.versions.iter().rev().map(row).collect();

@@ -195,8 +195,9 @@ pub(super) fn sign_in_page(_: &Server, request: &ApiRequest) -> Result<Reply, Re
 /// Returns the path to redirect to after sign-in. Only local paths are accepted, to prevent an open
 /// redirect.
 fn next(request: &ApiRequest) -> &str {
-    let is_own =
-        |next: &&str| next.starts_with('/') && !next.starts_with("//") && !next.contains('\\');
+    let is_own = |next: &&str| {
+        next.starts_with('/') && !next.starts_with("//") && !next.contains(['\\', '\t'])
+    };
     request.field("next").filter(is_own).unwrap_or("/")
 }
 

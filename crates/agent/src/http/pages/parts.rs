@@ -127,6 +127,11 @@ pub(super) fn alert_list(alarms: &[Alarm], rendered_at: Timestamp) -> Markup {
     }
 }
 
+/// Renders the warnings of a restore point.
+pub(super) fn warning_list(warnings: &[String]) -> Markup {
+    html! { @for warning in warnings { p .warning { strong { "Warning: " } (advice(warning)) } } }
+}
+
 /// Renders the warnings that the configuration accepts.
 pub(super) fn accepted_list(accepted: &[Alarm]) -> Markup {
     html! { @for alarm in accepted {

@@ -2,7 +2,7 @@
 
 use super::super::Server;
 use super::browse::inline_error;
-use super::parts::{absolute_time, table};
+use super::parts::{absolute_time, table, warning_list};
 use super::{Page, Part};
 use crate::http::browse::{AT, ArchiveBrowser, parse_output};
 use crate::http::request::ApiRequest;
@@ -15,8 +15,11 @@ use rekindle_protocol::jobs::{PrunePlanOutput, RestorePointDecision};
 const LISTED_POINTS_MAX: usize = 200;
 
 pub(in super::super) fn restore_plan(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
-    let plan = ArchiveBrowser::new(server, request).and_then(|browser| browser.restore_plan());
-    let plan = plan.map(|plan| html! { pre tabindex="0" { (plan) } });
+    let plan = ArchiveBrowser::new(server, request).and_then(|browser| {
+        let (resolved, pinned) = browser.pin()?;
+        let plan = ArchiveBrowser { request: &pinned, ..browser }.restore_plan()?;
+        Ok(html! { (warning_list(&resolved.warnings)) pre tabindex="0" { (plan) } })
+    });
     let html = html! {
         h1 { "Restore plan" }
         p { "This is a preview of a restore into a new single-member cluster. Nothing was \

@@ -2,13 +2,17 @@
 //! selected time.
 
 use super::super::Server;
-use super::super::api::{self, MomentView};
+use super::super::api;
 use super::activity::ActivityChart;
-use super::parts::{absolute_time, age, command, table};
+use super::candidates::candidate_links;
+use super::parts::{absolute_time, advice, age, capitalize, command, table, warning_list};
 use super::{Page, Part};
-use crate::http::activity::{self, ActivityView, SelectedDeletion};
+use crate::http::activity::{self, ActivityView};
+use crate::http::browse::{AT, FROM, PointFields, ResolvedPoint};
 use crate::http::request::ApiRequest;
-use crate::http::response::Reply;
+use crate::http::response::{Fault, Reply};
+use crate::http::restore_commands::Command;
+use crate::http::selection::Selection;
 use crate::jobs::records::Outcome;
 use crate::monitor::overview::Destination;
 use crate::state::activity::{Activity, Deletion, Period, Restore};
@@ -59,35 +63,48 @@ pub(in super::super) fn points(server: &Server, request: &ApiRequest) -> Result<
         Err(reply) => {
             let why = reply.as_error().map(|fault| &*fault.error);
             let html = html! { section .verdict .bad { h1 { "Cannot list the restore points." } @if let Some(why) = why { p { (why) } } } };
-            let others = Part {
-                id: "archives",
-                html: archives(&view.destinations, request.field("archive")),
-            };
-            return Ok(Page {
-                title,
-                tab: Some("/points"),
-                parts: vec![Part { id: "line", html }, others],
-            });
+            let others = archives(&view.destinations, request.field("archive"));
+            return Ok(page(title, [others, html! {}, html, html! {}, html! {}]));
         }
     };
     let at = request.time("at")?;
     let series = activity::of_cluster(server, request)?;
     let (from, to) = window(request, at, data_range(&points, &series, request.now))?;
     let changes = ActivityView::new(&series, Period { from, to });
-    let selected = activity::selected_deletion(server, request, &points)?;
+    let selection = Selection::of(server, request)?;
     let shown = TimeAxis { request, archive: &archive, points: &points, from, to, at };
-    let found = api::moment_view(server, request, &archive, &points, at)?;
+    let selected = match selection.answer(server) {
+        Some(Ok(resolved)) => shown.selected_point(
+            &selection,
+            &resolved,
+            &selection.commands(server, request, &resolved)?,
+        ),
+        Some(Err(fault)) => shown.unavailable_point(&selection, &fault),
+        None => {
+            html! { h2 { "Reading the archive…" } p { "The commands appear when the storage has answered." } }
+        }
+    };
     let job = format!("drill-{}", archive.name);
     let drills = server.with_cluster(request, |_, state| {
         state.jobs.get(&job).map(|job| job.recent_outcomes.clone()).unwrap_or_default()
     })?;
-    let parts = vec![
-        Part { id: "archives", html: archives(&view.destinations, Some(&archive.name)) },
-        Part { id: "line", html: shown.axis_section(&drills, &changes) },
-        Part { id: "moment", html: shown.selected_point(found.as_ref(), selected.as_ref()) },
-        Part { id: "bases", html: shown.bases(listed) },
+    let parts = [
+        archives(&view.destinations, Some(&archive.name)),
+        html! { @if let Some(failure) = &selection.storage_failure {
+            section .verdict .bad role="alert" { p { strong { (capitalize(failure)) } } }
+        } },
+        shown.axis_section(&drills, &changes),
+        html! { section .moment { (selected) } },
+        shown.bases(listed),
     ];
-    Ok(Page { title, tab: Some("/points"), parts })
+    Ok(page(title, parts))
+}
+
+/// The page always has all its parts, because a live update cannot add one.
+fn page(title: String, parts: [Markup; 5]) -> Page {
+    let ids = ["archives", "storage", "line", "moment", "bases"];
+    let parts = ids.into_iter().zip(parts).map(|(id, html)| Part { id, html }).collect();
+    Page { title, tab: Some("/points"), parts }
 }
 
 /// Returns the time range that has restore points or observed activity, up to a month of it. Its
@@ -149,8 +166,6 @@ fn describe_deletion(deletion: &Deletion) -> Markup {
         p { "The deletion of " (count(deletion.keys, "key")) " began "
             (if deletion.delayed { "before " } else { "at " }) (absolute_time(deletion.began))
             ", after revision " (group_digits(deletion.revision_before)) "."
-            @if deletion.delayed { " The agent learned of the deletion late, so the keys may already be missing \
-                                    at the selected time. Restore by revision." }
         }
     }
 }
@@ -175,7 +190,9 @@ impl TimeAxis<'_> {
     /// Builds a link to another time range that keeps the selection.
     fn range_link(&self, from: Timestamp, to: Timestamp) -> String {
         let mut link = form_urlencoded::Serializer::for_suffix(self.link(from, to, self.at), 1);
-        link.extend_pairs(self.request.field("deletion").map(|revision| ("deletion", revision)));
+        for name in [AT.point, "base", "deletion"] {
+            link.extend_pairs(self.request.field(name).map(|value| (name, value)));
+        }
         link.finish()
     }
 
@@ -192,19 +209,17 @@ impl TimeAxis<'_> {
         }
         link.append_pair("from", &format_rfc3339(from)).append_pair("to", &format_rfc3339(to));
         if let Some(at) = at {
-            link.append_pair("at", &format_rfc3339(at));
+            link.append_pair("at", &at.to_string());
         }
         link.finish()
     }
 
-    /// Builds a link to another page for the same archive, passing the selected time as `field`.
-    fn page_link(&self, page: &str, field: &str) -> String {
+    /// Builds a link to another page for the same archive, passing the selection in `fields`.
+    fn page_link(&self, page: &str, fields: PointFields, point: Option<&str>) -> String {
         let mut link = form_urlencoded::Serializer::new(format!("{page}?"));
         link.append_pair("archive", &self.archive.name);
-        if let Some(at) = self.at {
-            link.append_pair(field, &format_rfc3339(at));
-        }
-        link.finish()
+        link.extend_pairs(self.at.map(|at| (fields.time, at.to_string())));
+        link.extend_pairs(point.map(|point| (fields.point, point))).finish()
     }
 
     /// Builds a link to a view of `seconds` duration, centered on the selected time or keeping the
@@ -357,66 +372,78 @@ impl TimeAxis<'_> {
         html! { span { (at.strftime(shape).to_string()) } }
     }
 
+    /// Renders the resolver's refusal. No command is offered, because each would fail in the same way.
+    fn unavailable_point(&self, selection: &Selection, fault: &Fault) -> Markup {
+        if let Some(failure) = &fault.ambiguity {
+            return candidate_links(self.request, AT.point, &failure.candidates);
+        }
+        html! {
+            h2 { "This restore point is not available" }
+            p .wrong { (capitalize(&fault.error)) }
+            p { (advice(&capitalize(&fault.remedy))) }
+            p .choices {
+                a .button data-soft href=(self.range_link(self.from, self.to)) { "Try again" }
+                @if selection.deletion.is_some() {
+                    a .button data-soft href=(self.link(self.from, self.to, self.at)) { "Show the closest earlier point" }
+                }
+            }
+        }
+    }
+
     fn selected_point(
         &self,
-        found: Option<&MomentView>,
-        selected: Option<&SelectedDeletion>,
+        selection: &Selection,
+        resolved: &ResolvedPoint,
+        commands: &[Command],
     ) -> Markup {
-        let Some(found) = found else {
-            return html! { section .moment {
-                h2 { "No restore point exists at or before this time." }
-                @if let Some(oldest) = self.points.oldest() { p { "The oldest restore point is from " (absolute_time(oldest)) "." } }
-                @else { p { "The archive has no restore point yet. The first base backup will \
-                             create one." } }
-            } };
+        let asked = selection.question.point.as_deref();
+        // A base backup's name would limit the other pages to that backup, so it is passed only
+        // if the user selected one.
+        let linked = if selection.question.base.is_some() {
+            Some(&*resolved.point)
+        } else {
+            asked.filter(|point| point.parse::<Timestamp>().is_err())
         };
-        let it = &found.restorable;
-        let revision = match it.revision == it.revision_max {
-            true => format!("revision {}", group_digits(it.revision)),
-            false => format!(
-                "a revision between {} and {}",
-                group_digits(it.revision),
-                group_digits(it.revision_max)
-            ),
-        };
+        let newest = self.points.newest().map(|newest| newest.revision);
         html! {
-            section .moment {
-                @match self.at {
-                    None => {
-                        h2 { "Newest restore point" }
-                        p { "The cluster will be restored to its state at " (absolute_time(it.at)) ", " (revision) "." }
-                    }
-                    Some(_) if selected.is_some_and(|selected| selected.point.is_some()) => {
-                        h2 { "Restore to " (revision) }
-                        p { "The cluster will be restored to the last revision before the first delete." }
-                    }
-                    Some(at) if it.continuous || it.at == at => {
-                        h2 { "Restore to " (absolute_time(at)) }
-                        p { "The cluster will be restored to its state at exactly this second, " (revision) "." }
-                    }
-                    Some(at) => {
-                        h2 { "Restore to " (absolute_time(at)) }
-                        p { "This exact time cannot be restored. The closest earlier restore \
-                             point is from " (absolute_time(it.at)) ", "
-                            (format_duration(at.duration_since(it.at).as_secs().unsigned_abs())) " earlier, " (revision) "." }
-                    }
+            h2 {
+                @match (asked, resolved.revision) {
+                    (None, _) => "Newest restore point",
+                    (Some(_), Some(revision)) => { "Restore to revision " (group_digits(revision)) }
+                    (Some(_), None) => { "Restore to " (resolved.point) }
                 }
-                @if let Some(selected) = selected { (describe_deletion(&selected.deletion)) }
-                p .choices {
-                    a .button href=(self.page_link("restore-plan", "at")) { "Preview the restore" }
-                    a .button href=(self.page_link("inside", "at")) { "Browse the contents" }
-                    @if self.at.is_some() { a .button href=(self.page_link("changes", "from")) { "Show changes since this time" } }
-                }
-                @for one in &found.commands {
-                    h3 { (one.does) }
-                    (command(&one.command))
-                }
-                p .quiet { "The dashboard does not restore anything. Run these commands on the \
-                            agent's host, and replace the words in capitals. A recovery reaches \
-                            each other host with ssh, and runs Rekindle there with "
-                    code { "/etc/rekindle/config.yaml" } ". To change that, add "
-                    code { "--remote-command" } "." }
             }
+            @if let Some(revision) = resolved.revision {
+                p {
+                    "The cluster will be restored to revision " (group_digits(revision))
+                    @if let Some(time) = resolved.time { ", its state at " (absolute_time(time)) } "."
+                    @if asked.is_none() && newest > resolved.revision {
+                        " The archive also has later revisions. "
+                        a data-soft href=(self.page_link("points", AT, None)) { "Update" }
+                    }
+                }
+            }
+            @if let Some(deletion) = &selection.deletion {
+                (describe_deletion(deletion))
+                @if resolved.revision.is_some_and(|revision| revision > deletion.revision_before) {
+                    p .wrong { "The keys may already be missing at this restore point. Choose an earlier one." }
+                }
+            }
+            (warning_list(&resolved.warnings))
+            p .choices {
+                a .button href=(self.page_link("restore-plan", AT, Some(&resolved.point))) { "Preview the restore" }
+                a .button href=(self.page_link("inside", AT, linked)) { "Browse the contents" }
+                @if self.at.is_some() { a .button href=(self.page_link("changes", FROM, linked)) { "Show changes since this time" } }
+            }
+            @for one in commands {
+                h3 { (one.does) }
+                (command(&one.command))
+            }
+            p .quiet { "The dashboard does not restore anything. Run these commands on the \
+                        agent's host, and replace the words in capitals. A recovery reaches \
+                        each other host with ssh, and runs Rekindle there with "
+                code { "/etc/rekindle/config.yaml" } ". To change that, add "
+                code { "--remote-command" } "." }
         }
     }
 
@@ -427,7 +454,7 @@ impl TimeAxis<'_> {
         let row = |base: &crate::state::restore_points::BasePoint| {
             let erased = if base.erased { " (some keys were erased)" } else { "" };
             vec![
-                html! { a data-soft href=(self.link(self.from, self.to, Some(base.at))) { (absolute_time(base.at)) } (erased) },
+                html! { a data-soft href={ (self.link(self.from, self.to, Some(base.at))) "&base=" (base.revision) } { (absolute_time(base.at)) } (erased) },
                 html! { (group_digits(base.revision)) },
                 html! { (bytes(base.size)) },
                 html! { (bytes(base.new_bytes)) },
@@ -437,7 +464,7 @@ impl TimeAxis<'_> {
         let named = self.points.names.iter().filter(|point| !point.has_expired(now)).map(|point| {
             let until = point.expires.and_then(|at| Timestamp::from_millisecond(at.0).ok());
             let until = until.map_or_else(|| html! { "The name is removed" }, absolute_time);
-            vec![html! { code { "@" (point.name) } }, until]
+            vec![html! { a data-soft href={ (self.link(self.from, self.to, None)) "&point=" (point.name) } { code { "@" (point.name) } } }, until]
         });
         let named: Vec<_> = named.collect();
         let number = i64::try_from(within.len()).unwrap_or(i64::MAX);

@@ -13,7 +13,9 @@ const TIME: &str = "2026-12-01T10:00:00Z";
 /// Runs a command on an archive in which every point needs the cluster `a1` or `b2`.
 fn run_on_two_clusters(words: &[String]) -> io::Result<ChildOutput> {
     let mut points = words.iter().filter_map(|word| word.strip_prefix("/backup@"));
-    let is_chosen = |point: &&str| point.starts_with("a1:") || point.starts_with("b2:");
+    let is_chosen = |point: &&str| {
+        point.starts_with("a1:") || point.starts_with("b2:") || point.contains(".base")
+    };
     let Some(point) = points.find(|point| !is_chosen(point)) else { return inside::run(words) };
     let candidate = |cluster: &str| PointCandidate {
         point: format!("{cluster}:{point}"),
@@ -35,6 +37,9 @@ fn run_on_two_clusters(words: &[String]) -> io::Result<ChildOutput> {
 
 /// The queries of the links to candidates.
 fn links(page: &str) -> Vec<String> {
+    let page = page
+        .split_once("Candidates")
+        .map_or("", |(_, table)| table.split("</table>").next().unwrap());
     let links = page.split("href=\"?").skip(1).filter_map(|rest| rest.split('"').next());
     links.map(|query| query.replace("&amp;", "&")).collect()
 }
@@ -54,7 +59,7 @@ fn ambiguous_time_offers_links_that_select_each_candidate() {
         let (status, _, body) = send_request(&served, "GET", &path, &[&token(Role::View)], "");
         (status, body)
     };
-    for page in ["inside", "value", "restore-plan"] {
+    for page in ["inside", "value", "restore-plan", "points"] {
         let (_, offered) = get(page, &format!("at={TIME}&key=/registry/pods/shop/web"));
         assert!(offered.contains("cluster &lt;b2&gt; <strong>(recommended)"), "{offered}");
         assert!(!offered.contains("for a terminal"), "{offered}");

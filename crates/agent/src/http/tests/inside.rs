@@ -39,6 +39,8 @@ revision    5,185,000, will be bumped by 1,000,000,000
 omitted     6 revisions, 25 s
 data dir    /var/lib/rekindle/restored for member restored
 ";
+const RESOLVED: &str = r#"{"point": "5184940.base:5185000", "revision": 5185000, "time": "2026-12-18T10:00:00Z",
+"warnings": ["this restore point does not include revision 5185001"]}"#;
 const PRUNE: &str = r#"{"removed": 1, "marked": 3, "collected": 0, "unfinished": 0, "hostFiles": 0,
 "markedBytes": 4200000, "collectedBytes": 0, "logGoing": [], "restorePoints": [
 {"object": "5185000.base", "time": "2026-12-18T10:00:00Z", "revision": 5185000, "stays": true, "reason": "newest backup"},
@@ -58,6 +60,7 @@ pub fn run(words: &[String]) -> io::Result<ChildOutput> {
         Some("history") => HISTORY,
         Some("diff") => CHANGES,
         Some("restore") if has("--dry-run") => RESTORE,
+        Some("archive") if has("resolve") => RESOLVED,
         Some("archive") if has("prune") && has("--dry-run") => PRUNE,
         _ => return Err(io::Error::other(format!("{words:?}"))),
     };

@@ -1,12 +1,12 @@
 //! Tests of the write activity on the Restore points page and in the API.
 
 use super::{TestServer, minutes_ago, send_request, serve};
-use crate::state::restore_points::{GapPeriod, Span};
+use crate::state::restore_points::GapPeriod;
 use rekindle_protocol::capture::{ActivityLine, FirstDeleteLine, IncidentLine};
 use std::sync::Arc;
 
-/// Serves a cluster in which revision 51 deleted 4,812 keys. Its change log has 40 to `last`.
-fn serve_deletion(last: i64) -> TestServer {
+/// Serves a cluster in which revision 51 deleted 4,812 keys.
+fn serve_deletion() -> TestServer {
     let served = serve("{}");
     let at = minutes_ago(49);
     served.shared.with_cluster("prod", |state| {
@@ -24,9 +24,6 @@ fn serve_deletion(last: i64) -> TestServer {
                 keys: 4812,
             }),
         });
-        let (_, points) = state.listings.get_mut("/backup").unwrap().points.as_mut().unwrap();
-        let span = Span { from: minutes_ago(60), to: minutes_ago(100 - last), first: 40, last };
-        Arc::make_mut(points).spans.push(span);
     });
     served
 }
@@ -38,23 +35,8 @@ fn get(served: &TestServer, path: &str) -> String {
 }
 
 #[test]
-fn spike_selects_the_revision_before_the_deletion_if_the_archive_has_it() {
-    for (last, is_exact) in [(99, true), (45, false)] {
-        let served = serve_deletion(last);
-        let page = get(&served, "/clusters/prod/points");
-        assert!(page.contains("4,812 keys at") && page.contains("Not observed"), "{page}");
-        let link = page.split("data-href=\"").nth(1).unwrap().split('"').next().unwrap();
-        for path in ["/clusters/prod/points", "/api/v1/clusters/prod/moment"] {
-            let body = get(&served, &format!("{path}{}", link.replace("&amp;", "&")));
-            assert_eq!(body.contains("/backup@cf4dadd9dd0de35c:50"), is_exact, "{body}");
-            assert!(body.contains("Undo only this deletion"), "{body}");
-        }
-    }
-}
-
-#[test]
 fn api_lists_deletions_and_unobserved_time() {
-    let body = get(&serve_deletion(99), "/api/v1/clusters/prod/activity");
+    let body = get(&serve_deletion(), "/api/v1/clusters/prod/activity");
     let view: serde_json::Value = serde_json::from_str(&body).unwrap();
     assert_eq!(view["buckets"][0]["puts"], 900_000);
     assert_eq!(view["deletions"][0]["revisionBefore"], 50);

@@ -1,13 +1,12 @@
 //! The dashboard's commands run as printed, in the state for which they are shown.
 
+use crate::agent::alerts::get;
 use crate::agent::harness::{Guarding, Place};
 use crate::harness::{BINARY, CleanEnv, DEADLINE, done};
 use rekindle_testkit::content::program;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use rekindle_testkit::{Version, poll_again};
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -53,21 +52,20 @@ pub fn shell(place: &Place, line: &str) -> Command {
     shell
 }
 
+/// The commands that a page offers.
+pub fn commands_in(html: &str) -> Vec<String> {
+    let html = html.replace("<span>", "").replace("</span>", "");
+    let blocks = html.split("<div class=\"command\"><code>").skip(1);
+    blocks.map(|block| block.split_once("</code>").unwrap().0.to_owned()).collect()
+}
+
 /// Waits until a page contains `text`, and returns its `recover` commands.
 fn recover_lines(address: &str, page: &str, text: &str) -> Vec<String> {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        let (mut stream, mut html) = (TcpStream::connect(address).unwrap(), String::new());
-        write!(
-            stream,
-            "GET /clusters/prod{page} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"
-        )
-        .unwrap();
-        stream.read_to_string(&mut html).unwrap();
-        let html = html.replace("<span>", "").replace("</span>", "");
+        let html = get(address, &format!("/clusters/prod{page}"));
         if html.contains(text) {
-            let blocks = html.split("<div class=\"command\"><code>").skip(1);
-            let lines = blocks.map(|block| block.split_once("</code>").unwrap().0.to_owned());
+            let lines = commands_in(&html).into_iter();
             return lines.filter(|line| line.starts_with("rekindle recover ")).collect();
         }
         assert!(poll_again(deadline), "{text} is not in {html}");
