@@ -1,11 +1,12 @@
 //! An HTTP proxy in front of an S3 server. It removes MinIO's vendor headers, so that a client sees only what the S3
-//! API documents, and it can reject chosen requests.
+//! API documents, and it can delay requests or reject chosen ones.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use super::Bucket;
 use super::server::content_length;
@@ -27,6 +28,7 @@ struct Shared {
     server: String,
     rule: Mutex<Rule>,
     added_header: Mutex<Option<String>>,
+    delay: Mutex<Duration>,
     ignores_conditions: AtomicBool,
     denies_missing_keys: AtomicBool,
     stopping: AtomicBool,
@@ -50,6 +52,7 @@ impl S3Proxy {
             server: address,
             rule: Mutex::new(rule),
             added_header: Mutex::default(),
+            delay: Mutex::default(),
             ignores_conditions: false.into(),
             denies_missing_keys: false.into(),
             stopping: false.into(),
@@ -89,6 +92,11 @@ impl S3Proxy {
             Some(line.to_owned());
     }
 
+    /// Delays each request, as the distance to a bucket in another region does.
+    pub fn delay(&self, delay: Duration) {
+        *self.shared.delay.lock().unwrap_or_else(PoisonError::into_inner) = delay;
+    }
+
     /// Rejects the requests for which `rule` returns a status and an S3 error code, replacing any earlier rule. The
     /// rule is given the request line and the headers. As on S3, the response to a HEAD has no body and so no code.
     pub fn reject(&self, rule: impl Fn(&str) -> Option<(u16, &'static str)> + Send + 'static) {
@@ -115,6 +123,8 @@ impl Shared {
         let length = content_length(&head);
         let mut body = Vec::new();
         from_client.take(length.unwrap_or(0)).read_to_end(&mut body)?;
+        let delay = *self.delay.lock().unwrap_or_else(PoisonError::into_inner);
+        thread::sleep(delay);
         let rejection = self.rule.lock().unwrap_or_else(PoisonError::into_inner)(&head);
         if let Some((status, code)) = rejection {
             return reject(client, &head, status, code);

@@ -14,12 +14,17 @@ pub struct Choices {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
+    ClockStepped(Hosts, Step),
+    /// The agents end cleanly, as with `systemctl stop`.
+    AgentsStopped(Hosts),
     AgentsKilled(Hosts),
     AgentsFrozen(Hosts),
     WrongStorageSecret(Hosts),
     WrongEtcdPassword(Hosts),
     MemberStopped(Hosts),
     QuorumLost(Hosts),
+    /// All members are restored with etcdutl from a snapshot that lacks archived writes.
+    RestoredByHand(ClusterId, Decision),
     /// Damage that a copy repairs.
     Objects(Damage),
     /// Damage of which there is no copy.
@@ -29,6 +34,27 @@ pub enum Fault {
     StoreStopped,
     StoreHanging,
     StoreReadOnly,
+    StoreSlow,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Step {
+    Ahead,
+    Back,
+}
+
+/// The ID of a cluster that was restored by hand.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum ClusterId {
+    SameId,
+    NewId,
+}
+
+/// What the administrator does about the writes that a restore by hand has lost.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Decision {
+    Recover,
+    AcceptLoss,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -80,6 +106,7 @@ impl Choices {
     pub fn of(seed: u64) -> Self {
         let dice = Dice(seed);
         let candidates = [
+            ("clock", clock_fault(dice)),
             ("agents", agent_fault(dice)),
             ("credentials", credential_fault(dice)),
             ("members", member_fault(dice)),
@@ -90,11 +117,19 @@ impl Choices {
         parts.sort_by_key(|part| dice.below(&format!("order {part}"), 1000));
         let chosen = &parts[..1 + dice.below("faults", 3)];
         let faults = candidates.iter().filter(|(part, _)| chosen.contains(part));
-        let faults: Vec<_> = faults.map(|(_, fault)| *fault).collect();
+        let mut faults: Vec<_> = faults.map(|(_, fault)| *fault).collect();
+        // In a damaged archive, the writes that the restore loses may be gone too.
+        if faults.iter().any(|fault| matches!(fault, Fault::RestoredByHand(..))) {
+            use Fault::{CleanedUp, LostForGood, Objects};
+            faults.retain(|fault| !matches!(fault, Objects(_) | LostForGood(_) | CleanedUp(_)));
+        }
         let needs_auth = faults.iter().any(|fault| matches!(fault, Fault::WrongEtcdPassword(_)));
         let needs_bucket = |fault: &Fault| {
-            use Fault::{StoreHanging, StoreReadOnly, StoreStopped, WrongStorageSecret};
-            matches!(fault, StoreStopped | StoreHanging | StoreReadOnly | WrongStorageSecret(_))
+            use Fault::{StoreHanging, StoreReadOnly, StoreSlow, StoreStopped, WrongStorageSecret};
+            matches!(
+                fault,
+                StoreStopped | StoreHanging | StoreReadOnly | StoreSlow | WrongStorageSecret(_)
+            )
         };
         let is_directory = faults.iter().any(|fault| matches!(fault, Fault::CleanedUp(_)))
             && !faults.iter().any(needs_bucket)
@@ -121,6 +156,18 @@ impl Choices {
             || self.cleanup().is_some_and(|files| files != OldFiles::Keys)
     }
 
+    pub fn steps_clock(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault, Fault::ClockStepped(..)))
+    }
+
+    /// The decision about the lost writes, if the seed has a restore by hand.
+    pub fn decision(&self) -> Option<Decision> {
+        self.faults.iter().find_map(|fault| match fault {
+            Fault::RestoredByHand(_, decision) => Some(*decision),
+            _ => None,
+        })
+    }
+
     pub fn cleanup(&self) -> Option<OldFiles> {
         self.faults.iter().find_map(|fault| match fault {
             Fault::CleanedUp(files) => Some(*files),
@@ -129,8 +176,16 @@ impl Choices {
     }
 }
 
+fn clock_fault(dice: Dice) -> Fault {
+    let hosts = dice.pick("clocks", &[Hosts::Writer, Hosts::Standby, Hosts::All]);
+    Fault::ClockStepped(hosts, dice.pick("step", &[Step::Ahead, Step::Back]))
+}
+
 fn agent_fault(dice: Dice) -> Fault {
     use Hosts::{All, Standby, Standbys, Writer, WriterAndStandby};
+    if dice.one_in("agents stopped", 3) {
+        return Fault::AgentsStopped(dice.pick("agents", &[Writer, All, All]));
+    }
     let hosts = dice.pick("agents", &[Writer, Writer, Standby, WriterAndStandby, Standbys, All]);
     dice.pick("agent fault", &[Fault::AgentsKilled(hosts), Fault::AgentsFrozen(hosts)])
 }
@@ -142,6 +197,12 @@ fn credential_fault(dice: Dice) -> Fault {
 }
 
 fn member_fault(dice: Dice) -> Fault {
+    if dice.one_in("restored by hand", 2) {
+        return Fault::RestoredByHand(
+            dice.pick("cluster ID", &[ClusterId::SameId, ClusterId::NewId]),
+            dice.pick("decision", &[Decision::Recover, Decision::AcceptLoss]),
+        );
+    }
     let faults = [
         Fault::MemberStopped(Hosts::Writer),
         Fault::MemberStopped(Hosts::OtherStandby),
@@ -170,6 +231,9 @@ fn object_fault(dice: Dice) -> Fault {
 }
 
 fn store_fault(dice: Dice) -> Fault {
+    if dice.one_in("slow store", 3) {
+        return Fault::StoreSlow;
+    }
     dice.pick("store fault", &[Fault::StoreStopped, Fault::StoreHanging, Fault::StoreReadOnly])
 }
 

@@ -1,13 +1,15 @@
 //! Applies the faults, and repairs them as an administrator would.
 
-use super::choices::{Damage, Fault, HOSTS, OldFiles};
+use super::choices::{Damage, Fault, HOSTS, OldFiles, Step};
 use super::storage::Storage;
-use super::{Rule, Violation, event};
+use super::{Rule, Violation, by_hand, clock, event};
 use crate::world::{PASSWORDS, World};
 use std::fs;
 
 const STORAGE_SECRET_FILE: &str = "/etc/rekindle/aws-secret-access-key";
 const ETCD_PASSWORD_FILE: &str = "/etc/rekindle/etcd-password";
+/// The size of a clock step. S3 rejects requests whose time is wrong by more than 15 minutes.
+const STEP_SECONDS: i64 = 600;
 
 /// The faults of a seed, on the hosts whose roles they name.
 pub struct Incident<'a> {
@@ -46,8 +48,19 @@ impl Incident<'_> {
             fs::write(path, format!("{}\n", if is_on { "wrong-secret" } else { secret })).unwrap();
         };
         match fault {
+            Fault::ClockStepped(_, step) => {
+                let offset = match step {
+                    _ if !is_on => 0,
+                    Step::Ahead => STEP_SECONDS,
+                    Step::Back => -STEP_SECONDS,
+                };
+                hosts.for_each(|host| clock::set_offset(world.node(host), offset));
+            }
+            Fault::AgentsStopped(_) if is_on => hosts.for_each(|host| stop_agent(world, host)),
             Fault::AgentsKilled(_) if is_on => hosts.for_each(|host| world.kill_agent(host)),
-            Fault::AgentsKilled(_) => hosts.for_each(|host| world.start_agent(host)),
+            Fault::AgentsStopped(_) | Fault::AgentsKilled(_) => {
+                hosts.for_each(|host| clock::start_agent(world, host));
+            }
             Fault::AgentsFrozen(_) => hosts.for_each(|host| world.set_agent_frozen(host, is_on)),
             Fault::WrongStorageSecret(_) => {
                 let mut variables = storage.variables().into_iter();
@@ -64,20 +77,24 @@ impl Incident<'_> {
             Fault::MemberStopped(_) | Fault::QuorumLost(_) => {
                 hosts.for_each(|host| world.node(host).end_back_off());
             }
+            Fault::RestoredByHand(id, _) if is_on => by_hand::restore(world, id),
             Fault::Objects(damage) | Fault::LostForGood(damage) if is_on => storage.damage(damage),
             Fault::Objects(_) => storage.put_back(),
             Fault::CleanedUp(files) if is_on => storage.clean_up(files),
-            Fault::LostForGood(_) | Fault::CleanedUp(_) => {}
+            Fault::RestoredByHand(..) | Fault::LostForGood(_) | Fault::CleanedUp(_) => {}
             Fault::StoreStopped => storage.set_stopped(is_on),
             Fault::StoreHanging => storage.set_hanging(is_on),
             Fault::StoreReadOnly => storage.set_read_only(is_on),
+            Fault::StoreSlow => storage.set_slow(is_on),
         }
     }
 
     /// The hosts on which a fault happens. None for a fault of the storage.
     fn hosts_of(&self, fault: Fault) -> Vec<usize> {
         match fault {
-            Fault::AgentsKilled(hosts)
+            Fault::ClockStepped(hosts, _)
+            | Fault::AgentsStopped(hosts)
+            | Fault::AgentsKilled(hosts)
             | Fault::AgentsFrozen(hosts)
             | Fault::WrongStorageSecret(hosts)
             | Fault::WrongEtcdPassword(hosts)
@@ -87,11 +104,13 @@ impl Incident<'_> {
         }
     }
 
-    /// The hosts whose agents are neither killed nor frozen.
+    /// The hosts whose agents are not stopped, killed or frozen.
     pub fn running_agents(&self) -> Vec<usize> {
         let stops = |fault: &Fault, host: usize| {
-            matches!(fault, Fault::AgentsKilled(_) | Fault::AgentsFrozen(_))
-                && self.hosts_of(*fault).contains(&host)
+            matches!(
+                fault,
+                Fault::AgentsStopped(_) | Fault::AgentsKilled(_) | Fault::AgentsFrozen(_)
+            ) && self.hosts_of(*fault).contains(&host)
         };
         (0..HOSTS).filter(|host| !self.faults.iter().any(|fault| stops(fault, *host))).collect()
     }
@@ -99,7 +118,8 @@ impl Incident<'_> {
     /// Whether a host's running agent must notice a fault, and report it in the chat.
     pub fn must_report(&self, host: usize) -> bool {
         self.faults.iter().any(|&fault| match fault {
-            Fault::AgentsKilled(_) | Fault::AgentsFrozen(_) => false,
+            Fault::AgentsStopped(_) | Fault::AgentsKilled(_) | Fault::AgentsFrozen(_) => false,
+            Fault::ClockStepped(..) | Fault::StoreSlow => false,
             // Only the agent that writes the files back reports them.
             Fault::CleanedUp(OldFiles::Keys) => false,
             Fault::WrongStorageSecret(_) | Fault::WrongEtcdPassword(_) => {
@@ -109,8 +129,20 @@ impl Incident<'_> {
         })
     }
 
+    /// The number of faults that an agent may report. Slow storage is not one of them.
+    pub fn causes(&self) -> usize {
+        self.faults.iter().filter(|fault| **fault != Fault::StoreSlow).count()
+    }
+
     /// Whether the store answers no request.
     pub fn is_store_down(&self) -> bool {
         self.faults.iter().any(|fault| matches!(fault, Fault::StoreStopped | Fault::StoreHanging))
     }
+}
+
+/// Stops an agent as systemd does: SIGTERM for the agent, and then SIGKILL for what is left.
+fn stop_agent(world: &World, host: usize) {
+    world.node(host).run("kill -TERM $(cat /run/agent.pid)");
+    world.node(host).wait_for("! kill -0 $(cat /run/agent.pid)");
+    world.kill_agent(host);
 }

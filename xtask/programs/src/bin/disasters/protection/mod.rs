@@ -2,7 +2,10 @@
 //! claim to protect. `cargo xtask protection` builds and runs it, and
 //! `docs/internals/protection-test.md` describes it.
 
+mod by_hand;
 mod choices;
+mod clock;
+mod doctor;
 mod faults;
 mod install;
 mod oracle;
@@ -37,6 +40,8 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(20);
 const WRITE_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of writes before the first backup.
 const FIRST_WRITES: usize = 40;
+/// Minimum number of archived writes that a restore by hand loses.
+const LOST_WRITES: usize = 10;
 
 /// The rules of `docs/internals/protection-test.md`.
 #[derive(Clone, Copy, Debug)]
@@ -51,10 +56,18 @@ enum Rule {
     Repaired,
     /// Each cause gives one chat message and one resolution.
     OneMessage,
-    /// The verdict, the state in the API and the gauge agree.
+    /// The verdict, the state in the API, the gauge and the assessment agree.
     OneVerdict,
     /// A restore that succeeds has exactly the keys that the clients wrote.
     CorrectData,
+    /// `doctor` exits with 0 on every host while the agents are green.
+    DoctorAgrees,
+    /// `doctor` exits with 0 on no host while the present data cannot be restored.
+    NoFalseHealth,
+    /// No agent and no `doctor` reports a healthy cluster while archived writes are lost.
+    LostWrites,
+    /// Slow storage alone leaves the agents green.
+    NoFlapping,
 }
 
 #[derive(Debug)]
@@ -93,7 +106,7 @@ pub fn run_seed(rekindle: &Path, seed: u64) -> bool {
         setup.boot();
         setup.start_cluster(HOSTS);
         world.write(0, FIRST_WRITES);
-        with_clients(world, || play(world, rekindle, &choices))
+        with_clients(world, || play(&setup, rekindle, &choices))
     });
     if !has_passed {
         world.print_logs(usize::MAX);
@@ -120,13 +133,17 @@ fn with_clients<T>(world: &World, action: impl FnOnce() -> T) -> T {
     })
 }
 
-fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violation> {
+fn play(setup: &Setup<'_>, rekindle: &Path, choices: &Choices) -> Result<(), Violation> {
+    let world = setup.world;
     let mut storage = Storage::new(world);
     let receivers = Receivers::start();
     let recovery_key = install::install(world, &storage.variables(), &receivers);
     let oracle = Oracle::new(world, rekindle, &recovery_key, storage.variables());
     let mut observer = Observer::new(world, &oracle, &receivers);
-    (0..HOSTS).for_each(|host| world.start_agent(host));
+    if choices.steps_clock() {
+        (0..HOSTS).for_each(|host| clock::install(world.node(host)));
+    }
+    (0..HOSTS).for_each(|host| clock::start_agent(world, host));
     let writer = observer.check_green_at_first()?;
     event(format!("all agents are green, and m{writer} is the writer"));
 
@@ -134,6 +151,11 @@ fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violati
         storage.age();
         world.write(0, 1);
         world.node(writer).run("rekindle agent backup-now --wait");
+    }
+    if choices.decision().is_some() {
+        by_hand::save_snapshot(setup);
+        world.write(0, LOST_WRITES);
+        observer.expect_lost_writes()?;
     }
     let incident = Incident { world, faults: &choices.faults, writer };
     let earlier_bases = storage.base_backups();
@@ -143,6 +165,9 @@ fn play(world: &World, rekindle: &Path, choices: &Choices) -> Result<(), Violati
     let mut check_repair = || {
         incident.repair(&mut storage)?;
         observer.check_written_back(&storage)?;
+        if let Some(decision) = choices.decision() {
+            observer.check_decision(decision)?;
+        }
         observer.check_repaired(choices.is_data_lost())?;
         // After other faults, a new writer may take a base backup too.
         if choices.is_data_lost() && choices.faults.len() == 1 {

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 pub const EXPECTED_WARNING: &str = "OneDestination";
 /// The warning of the agent that has written back a small file. It lasts for a day.
 pub const HEALED_WARNING: &str = "FilesDeleted";
+/// The warning that a new timeline has started. It lasts for a day.
+pub const RESTORED_WARNING: &str = "AnotherHistory";
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// Time without a heartbeat after which the heartbeats count as stopped.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -37,6 +39,11 @@ pub struct ChatMessage {
 }
 
 impl ChatMessage {
+    /// Whether this message compares a member's clock with the agent's. Each member has its own.
+    pub fn is_about_clock(&self) -> bool {
+        between(&self.text, "Subject: ", " | ").is_some_and(|subject| subject.ends_with(" Clock"))
+    }
+
     /// Whether this message lists the alert of `other` among those with the same cause.
     fn includes(&self, other: &Self) -> bool {
         let name = between(&other.title, "(", ")").unwrap();

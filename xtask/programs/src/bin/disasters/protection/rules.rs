@@ -1,12 +1,17 @@
-//! Compares what the agents report with what the oracle can restore.
+//! Compares what the agents and `doctor` report with what the oracle can restore.
 
-use super::choices::HOSTS;
+use super::choices::{Decision, HOSTS};
+use super::doctor::{Diagnosis, Doctors, command_with};
 use super::faults::Incident;
 use super::oracle::{Oracle, Shortfall};
-use super::receivers::{ChatCount, ChatMessage, HEALED_WARNING, Receivers};
+use super::receivers::{
+    ChatCount, ChatMessage, EXPECTED_WARNING, HEALED_WARNING, RESTORED_WARNING, Receivers,
+};
 use super::status::Status;
 use super::storage::Storage;
 use super::{MAX_LAG, Rule, VERIFY_INTERVAL, Violation, event};
+use crate::history::Tip;
+use crate::terminal;
 use crate::world::{WAIT_TIMEOUT, World};
 use std::time::{Duration, Instant};
 
@@ -19,6 +24,7 @@ const GREEN_TIMEOUT: Duration = Duration::from_secs(150);
 /// Timeout for a restore from a store that is known to answer no request.
 const STORE_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const ALL_HOSTS: [usize; HOSTS] = [0, 1, 2];
 
 pub struct Observer<'a> {
     world: &'a World,
@@ -26,6 +32,12 @@ pub struct Observer<'a> {
     receivers: &'a Receivers,
     /// What each agent said last. Only changes are logged.
     summaries: [String; HOSTS],
+    /// The names of the warnings that no rule counts.
+    expected: Vec<&'static str>,
+    /// The start of the rounds in which all agents have been green without a break.
+    green_since: Option<Instant>,
+    /// An archived write that a restore by hand loses.
+    lost_write: Tip,
 }
 
 /// What one agent reported at one time.
@@ -44,7 +56,15 @@ struct Round {
 
 impl<'a> Observer<'a> {
     pub fn new(world: &'a World, oracle: &'a Oracle<'a>, receivers: &'a Receivers) -> Self {
-        Self { world, oracle, receivers, summaries: Default::default() }
+        Self {
+            world,
+            oracle,
+            receivers,
+            summaries: Default::default(),
+            expected: vec![EXPECTED_WARNING, HEALED_WARNING],
+            green_since: None,
+            lost_write: None,
+        }
     }
 
     /// Waits for one polling interval, and asks the agents of `hosts`.
@@ -52,7 +72,7 @@ impl<'a> Observer<'a> {
         std::thread::sleep(POLL_INTERVAL);
         let mut round = Round { began: Instant::now(), reports: Vec::new() };
         for &host in hosts {
-            let status = Status::of(self.world.node(host));
+            let status = Status::of(self.world.node(host), &self.expected);
             let has_heartbeat = self.receivers.has_heartbeat(host);
             let said =
                 status.as_ref().map_or_else(|why| format!("nothing ({why})"), Status::summary);
@@ -66,7 +86,13 @@ impl<'a> Observer<'a> {
             }
             round.reports.push(Report { host, status: status.ok(), has_heartbeat });
         }
+        let is_green = hosts.len() == HOSTS && round.is_green(false);
+        self.green_since = self.green_since.or(Some(round.began)).filter(|_| is_green);
         Ok(round)
+    }
+
+    fn is_green_since(&self, time: Instant) -> bool {
+        self.green_since.is_some_and(|since| since <= time)
     }
 
     /// Waits until the new agents are green. Returns the host that writes the change log.
@@ -88,7 +114,14 @@ impl<'a> Observer<'a> {
         Ok(round.writers()[0])
     }
 
-    /// Checks the agents' reports from the detection time on, while the oracle cannot restore.
+    /// Waits until the archive has a new write, which the restore by hand will lose.
+    pub fn expect_lost_writes(&mut self) -> Result<(), Violation> {
+        self.lost_write = self.check_new_write(Rule::GreenAtFirst)?;
+        self.expected.push(RESTORED_WARNING);
+        Ok(())
+    }
+
+    /// Checks the reports of the agents and of `doctor` from the detection time on.
     pub fn check_detection(
         &mut self,
         incident: &Incident<'_>,
@@ -97,11 +130,18 @@ impl<'a> Observer<'a> {
         let hosts = incident.running_agents();
         let time_limit = if incident.is_store_down() { STORE_DOWN_TIMEOUT } else { WAIT_TIMEOUT };
         let detection_time = MAX_LAG.max(VERIFY_INTERVAL) + DETECTION_MARGIN;
+        let mut doctors = None;
         // The oracle's first attempt ends at about the detection time.
         while struck_at.elapsed() + STORE_DOWN_TIMEOUT + POLL_INTERVAL < detection_time {
             self.observe(&hosts)?;
+            // `doctor` sees this fault without an agent's help, but only after its timeouts.
+            if incident.is_store_down() && struck_at.elapsed() > MAX_LAG {
+                doctors.get_or_insert_with(|| Doctors::start(self.world));
+            }
         }
-        let first = self.oracle.shortfall(time_limit)?;
+        // After a restore by hand, the archive has two histories, and either may be its latest.
+        let has_lost_writes = self.lost_write.is_some();
+        let first = if has_lost_writes { None } else { self.oracle.shortfall(time_limit)? };
         let deadline = match first {
             Some(Shortfall::Behind(since)) => since.max(struck_at) + detection_time,
             _ => struck_at + detection_time,
@@ -109,18 +149,105 @@ impl<'a> Observer<'a> {
         let mut rounds: Vec<Round> = Vec::new();
         while rounds.first().is_none_or(|round| round.began.elapsed() < STEADY_TIME) {
             rounds.extend(Some(self.observe(&hosts)?).filter(|round| round.began >= deadline));
+            if !rounds.is_empty() {
+                doctors.get_or_insert_with(|| Doctors::start(self.world));
+            }
+        }
+        let doctors = doctors.unwrap();
+        let began = doctors.began;
+        let results = self.wait_for_doctors(doctors, &hosts)?;
+        if has_lost_writes {
+            rounds.iter().try_for_each(|round| round.check_unhealthy(struck_at))?;
+            return require(Rule::LostWrites, &results, Diagnosis::objects);
+        }
+        if incident.causes() == 0 && !self.is_green_since(struck_at) {
+            return Err(Rule::NoFlapping.broken("an agent was not green throughout"));
         }
         // The agents may have restored the protection by themselves, with a new base backup.
-        if first.is_none() || self.oracle.shortfall(time_limit)?.is_none() {
-            return Ok(());
+        if first.is_some() && self.oracle.shortfall(time_limit)?.is_some() {
+            rounds.iter().try_for_each(|round| round.check_unprotected(struck_at))?;
+            require(Rule::NoFalseHealth, &results, Diagnosis::objects)?;
+        } else if self.is_green_since(began) {
+            require(Rule::DoctorAgrees, &results, Diagnosis::is_healthy)?;
         }
-        rounds.iter().try_for_each(|round| round.check_unprotected(struck_at))
+        Ok(())
+    }
+
+    /// Waits until every host reports the lost writes, and runs the command that `doctor` prints.
+    pub fn check_decision(&mut self, decision: Decision) -> Result<(), Violation> {
+        let began = Instant::now();
+        // After the other faults, the answer may be unknown for a while.
+        let results = loop {
+            let results = self.wait_for_doctors(Doctors::start(self.world), &ALL_HOSTS)?;
+            require(Rule::LostWrites, &results, Diagnosis::objects)?;
+            match require(Rule::LostWrites, &results, Diagnosis::reports_lost_writes) {
+                Err(_) if began.elapsed() < GREEN_TIMEOUT => {}
+                reported => break reported.map(|()| results)?,
+            }
+        };
+        let word = match decision {
+            Decision::Recover => "recover",
+            Decision::AcceptLoss => "--allow-history-loss",
+        };
+        let argv = results[0].command_for_lost_writes(word).ok_or_else(|| {
+            Rule::LostWrites.broken(format!("doctor on m0 suggests no command with {word}"))
+        })?;
+        let run = |argv: &[String]| {
+            event(format!("running {}", argv.join(" ")));
+            terminal::run(self.world, 0, argv, |_| {})
+        };
+        let mut result = run(&argv);
+        // If the cluster has passed the archive's revision, `recover` asks which side to keep.
+        if let Some(choice) = command_with(&result.suggestions, "--from=backup") {
+            result = run(&choice);
+        }
+        if result.code != Some(0) {
+            return Err(Rule::Repaired.broken(result.output));
+        }
+        let write = self.world.write(0, 1);
+        if self.world.history().contains(write, self.lost_write) != (decision == Decision::Recover)
+        {
+            return Err(Rule::Repaired.broken(format!("{decision:?} has kept the wrong data")));
+        }
+        Ok(())
     }
 
     /// Checks that everything is green again. If data is lost, its alert must stay.
     pub fn check_repaired(&mut self, is_data_lost: bool) -> Result<(), Violation> {
-        self.wait_until(Rule::Repaired, STEADY_TIME, |round| round.is_green(is_data_lost))?;
-        self.check_new_write(Rule::Repaired)
+        let is_green = |round: &Round| round.is_green(is_data_lost);
+        self.wait_until(Rule::Repaired, Duration::ZERO, is_green)?;
+        let doctors = (!is_data_lost).then(|| Doctors::start(self.world));
+        self.wait_until(Rule::Repaired, STEADY_TIME.saturating_sub(POLL_INTERVAL), is_green)?;
+        self.check_new_write(Rule::Repaired)?;
+        doctors.map_or(Ok(()), |doctors| self.check_doctors_agree(doctors))
+    }
+
+    /// Checks the results of `doctors`. They run again if the agents were not green throughout.
+    fn check_doctors_agree(&mut self, mut doctors: Doctors) -> Result<(), Violation> {
+        let first_began = doctors.began;
+        loop {
+            let began = doctors.began;
+            let results = self.wait_for_doctors(doctors, &ALL_HOSTS)?;
+            let checked = require(Rule::DoctorAgrees, &results, Diagnosis::is_healthy);
+            if checked.is_ok() || self.is_green_since(began) || began - first_began > GREEN_TIMEOUT
+            {
+                return checked;
+            }
+            self.wait_until(Rule::Repaired, Duration::ZERO, |round| round.is_green(false))?;
+            doctors = Doctors::start(self.world);
+        }
+    }
+
+    /// Observes the agents of `hosts` until `doctors` have ended.
+    fn wait_for_doctors(
+        &mut self,
+        doctors: Doctors,
+        hosts: &[usize],
+    ) -> Result<Vec<Diagnosis>, Violation> {
+        while !doctors.are_finished() {
+            self.observe(hosts)?;
+        }
+        Ok(doctors.finish())
     }
 
     /// Waits until the small files are back. The agents may be green before, because of the copies.
@@ -154,7 +281,7 @@ impl<'a> Observer<'a> {
 
     /// Checks the chat messages of the agents that ran throughout.
     pub fn check_chat(&self, incident: &Incident<'_>, is_data_lost: bool) -> Result<(), Violation> {
-        let faults = incident.faults.len();
+        let faults = incident.causes();
         for host in incident.running_agents() {
             let count = self.chat_count(host);
             let problem = if count.alerts.max(count.resolutions) > faults {
@@ -177,7 +304,10 @@ impl<'a> Observer<'a> {
 
     fn chat_count(&self, host: usize) -> ChatCount {
         let inbox = self.receivers.inbox(host);
-        let counts = |it: &&ChatMessage| !it.title.contains(HEALED_WARNING);
+        let counts = |message: &&ChatMessage| {
+            !message.is_about_clock()
+                && !self.expected.iter().any(|name| message.title.contains(name))
+        };
         ChatCount::of(inbox.messages.iter().filter(counts))
     }
 
@@ -191,7 +321,7 @@ impl<'a> Observer<'a> {
         let began = Instant::now();
         let mut reached_at = None;
         loop {
-            let round = self.observe(&Vec::from_iter(0..HOSTS))?;
+            let round = self.observe(&ALL_HOSTS)?;
             if is_reached(&round) {
                 if round.began - *reached_at.get_or_insert(round.began) >= duration {
                     return Ok(round);
@@ -205,24 +335,33 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Makes a write, which the oracle must be able to restore within `alerts.maxLag`.
-    fn check_new_write(&mut self, rule: Rule) -> Result<(), Violation> {
+    /// Makes a write, which the oracle must be able to restore within `alerts.maxLag`, and returns it.
+    fn check_new_write(&mut self, rule: Rule) -> Result<Tip, Violation> {
         let write = self.world.write(0, 1);
         let written_at = Instant::now();
         loop {
-            self.observe(&Vec::from_iter(0..HOSTS))?;
+            self.observe(&ALL_HOSTS)?;
             let is_due = written_at.elapsed() >= MAX_LAG;
             let restored = self.oracle.restore(WAIT_TIMEOUT)?.map_err(|why| {
                 rule.broken(format!("the agents are green, but the restore fails: {why}"))
             })?;
             if self.world.history().contains(restored, write) {
-                return Ok(());
+                return Ok(write);
             }
             if is_due {
                 return Err(rule.broken(format!("the restore lacks the new write {write:?}")));
             }
         }
     }
+}
+
+/// Fails with the first result of `doctor` for which `holds` is false.
+fn require(
+    rule: Rule,
+    results: &[Diagnosis],
+    holds: fn(&Diagnosis) -> bool,
+) -> Result<(), Violation> {
+    results.iter().find(|it| !holds(it)).map_or(Ok(()), |it| Err(rule.broken(it.to_string())))
 }
 
 impl Round {
@@ -235,13 +374,28 @@ impl Round {
     }
 
     /// Whether every agent reports full protection. After a loss of data it must have an alert, and
-    /// otherwise no alert and a heartbeat.
+    /// otherwise be healthy, with no alert and a heartbeat.
     fn is_green(&self, is_data_lost: bool) -> bool {
         self.reports.iter().all(|report| {
             let Some(status) = &report.status else { return false };
             let has_alert = status.alerts().next().is_some();
-            let has_expected_heartbeat = report.has_heartbeat || status.has_critical_alert();
-            status.is_protected() && has_alert == is_data_lost && has_expected_heartbeat
+            let is_healthy = status.is_healthy() && report.has_heartbeat;
+            status.is_protected()
+                && has_alert == is_data_lost
+                && (is_healthy || status.has_critical_alert())
+        })
+    }
+
+    /// Checks a round in which the cluster lacked archived writes.
+    fn check_unhealthy(&self, struck_at: Instant) -> Result<(), Violation> {
+        let claims_health = |report: &&Report| {
+            report.has_heartbeat || report.status.as_ref().is_some_and(Status::is_healthy)
+        };
+        self.reports.iter().find(claims_health).map_or(Ok(()), |Report { host, .. }| {
+            let seconds = (self.began - struck_at).as_secs();
+            let evidence =
+                format!("{seconds} s after the faults, m{host} is healthy or sends heartbeats");
+            Err(Rule::LostWrites.broken(evidence))
         })
     }
 

@@ -1,6 +1,5 @@
 //! What an agent says about its cluster, in its API and its metrics.
 
-use super::receivers::{EXPECTED_WARNING, HEALED_WARNING};
 use crate::world::METRICS_PORT;
 use rekindle_testkit::node::Node;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -12,6 +11,9 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// The questions of an assessment.
+const QUESTIONS: [&str; 6] =
+    ["quorum", "members", "onlyCluster", "hasArchivedWrites", "backedUp", "readable"];
 
 pub struct Status {
     /// The cluster's entry in `/api/v1/clusters`.
@@ -21,10 +23,15 @@ pub struct Status {
 }
 
 impl Status {
-    pub fn of(node: &Node) -> io::Result<Self> {
+    /// Asks a host's agent, and drops the alerts whose names are `expected`.
+    pub fn of(node: &Node, expected: &[&str]) -> io::Result<Self> {
         let read = || -> io::Result<Self> {
             let mut clusters: Value = serde_json::from_str(&get(node, "/api/v1/clusters")?)?;
-            Ok(Self { view: clusters.get_mut(0).map(Value::take).unwrap_or_default(), gauge: None })
+            let mut view = clusters.get_mut(0).map(Value::take).unwrap_or_default();
+            if let Some(Value::Array(alerts)) = view.get_mut("alarms") {
+                alerts.retain(|alert| !expected.iter().any(|name| alert["name"] == *name));
+            }
+            Ok(Self { view, gauge: None })
         };
         let before = read()?;
         let metrics = get(node, "/metrics")?;
@@ -43,8 +50,17 @@ impl Status {
         self.verdict().starts_with("Restorable")
     }
 
-    /// Fails if `protection.state` or the gauge contradicts the verdict.
+    /// Whether the agent shows the cluster as healthy, at most with warnings.
+    pub fn is_healthy(&self) -> bool {
+        self.view["standing"] == "well" || self.view["standing"] == "warned"
+    }
+
+    /// Fails if `protection.state` or the gauge contradicts the verdict, or the assessment
+    /// contradicts the standing.
     pub fn check_agreement(&self) -> Result<(), String> {
+        if self.is_healthy() && !open_questions(&self.view).is_empty() {
+            return Err(format!("{}, with the standing {}", self.summary(), self.view["standing"]));
+        }
         let state = self.view["protection"]["state"].as_str();
         let mut claims = state.map(|state| state == "current").into_iter().chain(self.gauge);
         if claims.all(|claim| claim == self.is_protected()) {
@@ -62,23 +78,33 @@ impl Status {
 
     /// The alerts that are firing, without the expected warnings.
     pub fn alerts(&self) -> impl Iterator<Item = &Value> {
-        let alerts = self.view["alarms"].as_array().into_iter().flatten();
-        alerts.filter(|alert| alert["name"] != EXPECTED_WARNING && alert["name"] != HEALED_WARNING)
+        self.view["alarms"].as_array().into_iter().flatten()
     }
 
     pub fn has_critical_alert(&self) -> bool {
         self.alerts().any(|alert| alert["severity"] == "critical")
     }
 
-    /// The role, the verdict and the names of the alerts.
+    /// The role, the verdict, the open questions and the names of the alerts.
     pub fn summary(&self) -> String {
         let describe = |alert: &Value| {
             let [name, severity] = ["name", "severity"].map(|key| alert[key].as_str().unwrap());
             format!(" [{name} {severity}]")
         };
         let role = if self.stands_by() { " (standby)" } else { "" };
-        format!("{:?}{role}{}", self.verdict(), self.alerts().map(describe).collect::<String>())
+        let questions = open_questions(&self.view).into_iter().map(|it| format!(" <{it}>"));
+        let details: String = questions.chain(self.alerts().map(describe)).collect();
+        format!("{:?}{role}{details}", self.verdict())
     }
+}
+
+/// The questions in the `assessment` of a report that apply and have not passed, with their answers.
+pub fn open_questions(report: &Value) -> Vec<String> {
+    let describe = |question: &str| match report["assessment"][question]["answer"].as_str() {
+        Some("passed" | "notApplicable") => None,
+        answer => Some(format!("{question} {}", answer.unwrap_or("missing"))),
+    };
+    QUESTIONS.into_iter().filter_map(describe).collect()
 }
 
 /// Requests a path from a host's agent, which listens only on that host's loopback interface.

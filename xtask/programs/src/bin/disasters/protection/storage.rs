@@ -7,6 +7,7 @@ use crate::world::World;
 use rekindle_archive::{Location, Store, StoreErrorKind, StoreOptions};
 use rekindle_testkit::stores::{Bucket, Minio, S3Proxy};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 const PORT: u16 = 9000;
 /// The archive's prefix in the bucket.
@@ -14,6 +15,8 @@ const PREFIX: &str = "etcd";
 /// The object whose creation creates an archive.
 const ARCHIVE_FILE: &str = "etcd/archive.json";
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
+/// The time that a slow store adds to each request, like a bucket on another continent.
+const DELAY: Duration = Duration::from_millis(150);
 
 /// MinIO behind a proxy, through which the hosts and the administrator reach it, or a directory
 /// that all of them have mounted.
@@ -77,6 +80,10 @@ impl<'a> Storage<'a> {
         }
     }
 
+    pub fn set_slow(&self, is_slow: bool) {
+        self.proxy.as_ref().unwrap().delay(if is_slow { DELAY } else { Duration::ZERO });
+    }
+
     pub fn set_read_only(&self, is_read_only: bool) {
         self.proxy.as_ref().unwrap().reject(move |request| {
             let is_read = request.starts_with("GET ") || request.starts_with("HEAD ");
@@ -112,21 +119,31 @@ impl<'a> Storage<'a> {
             }
             Damage::ArchiveDeleted => self.names(""),
         };
-        for name in names {
-            match self.objects.read(&name, OBJECT_BYTES_MAX) {
-                // The agents delete their temporary objects.
-                Err(error) if error.kind == StoreErrorKind::NotFound => {}
-                found => self.copies.push((name, found.unwrap().to_vec())),
-            }
-        }
+        self.copy_and_remove(&names);
         assert!(!self.copies.is_empty(), "the archive has no object for {damage:?}");
-        for (name, contents) in &self.copies {
-            self.objects.remove(name).unwrap();
-            if damage == Damage::PacksZeroed {
+        if damage == Damage::PacksZeroed {
+            for (name, contents) in &self.copies {
                 self.objects.create(name, vec![0; contents.len()]).unwrap();
             }
         }
+        // Objects that an agent has written meanwhile would make this a cleanup of old files.
+        while damage == Damage::ArchiveDeleted && !self.names("").is_empty() {
+            self.copy_and_remove(&self.names(""));
+        }
         event(format!("{} objects are damaged", self.copies.len()));
+    }
+
+    fn copy_and_remove(&mut self, names: &[String]) {
+        for name in names {
+            match self.objects.read(name, OBJECT_BYTES_MAX) {
+                // The agents delete their temporary objects.
+                Err(error) if error.kind == StoreErrorKind::NotFound => {}
+                found => self.copies.push((name.clone(), found.unwrap().to_vec())),
+            }
+        }
+        for name in names {
+            self.objects.remove(name).unwrap();
+        }
     }
 
     /// Makes the present objects old enough for a cleanup job.
