@@ -82,7 +82,7 @@ pub use read::log_tail::{BaseRevisions, LogAfterBase, LogRange, Tail};
 pub use read::lookup::{FoundRecord, KeyVersions, WriteTime};
 pub use read::past_revision::TruncatedBase;
 pub use read::survey::{LogCursor, Survey};
-pub use read::{BaseRecords, objects_to_read, read_base};
+pub use read::{BaseRecords, check_stored, objects_to_read, read_base};
 pub use rekindle_net::tls::CaBundle;
 pub use restore_note::RestoreNote;
 pub use stats::{AgeUsage, KindUsage, Stats, dead, stats};

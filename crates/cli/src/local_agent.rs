@@ -1,4 +1,4 @@
-//! Finds this host's agent through its configuration, and asks it for the alerts about itself.
+//! Finds this host's agent through its configuration, and asks it for its open alerts.
 //!
 //! The requests carry no credentials, because any local user can listen on the agent's port while
 //! the agent is stopped.
@@ -58,7 +58,7 @@ pub(crate) fn url(config: &Config) -> Result<Option<String>, Failure> {
     }))
 }
 
-/// Returns the alerts about the agent of `config`, or `None` if the agent does not answer.
+/// Returns the open alerts of the agent of `config`, or `None` if the agent does not answer.
 pub(crate) async fn fetch_alerts(config: &Config, timeout: Duration) -> Option<Vec<Alarm>> {
     // Without the file, an agent may be running on a failed disk.
     let has_lock_file = std::fs::File::open(config.state.join("agent.lock")).is_ok();
@@ -72,7 +72,7 @@ pub(crate) async fn fetch_alerts(config: &Config, timeout: Duration) -> Option<V
         client.redirect(reqwest::redirect::Policy::none()).timeout(timeout).build().ok()?;
     let (status, body) = get(&client, format!("{url}/api/v1/status")).await?;
     if status == StatusCode::OK {
-        return serde_json::from_slice(&body).ok().map(AgentStatus::into_agent_alerts);
+        return serde_json::from_slice(&body).ok().map(|status: AgentStatus| status.alarms);
     }
     // The metrics require no user.
     let (status, body) = get(&client, format!("{url}/metrics")).await?;
@@ -91,15 +91,15 @@ async fn get(client: &Client, url: String) -> Option<(StatusCode, Vec<u8>)> {
     Some((response.status(), body))
 }
 
-/// The alert about the agent that a line of the metrics reports. A sample has no details.
+/// The alert that a line of the metrics reports. A sample has no details.
 fn alert_of_sample(line: &str) -> Option<Alarm> {
     let (name, rest) = line.strip_prefix("rekindle_alarm{name=\"")?.split_once("\",severity=\"")?;
     let (severity, rest) = rest.split_once('"')?;
-    rest.strip_prefix(",cluster=\"\"")?;
+    let (cluster, _) = rest.strip_prefix(",cluster=\"")?.split_once('"')?;
     Some(Alarm {
         name: serde_json::from_value::<AlertName>(name.into()).ok()?,
         severity: serde_json::from_value::<Severity>(severity.into()).ok()?,
-        cluster: String::new(),
+        cluster: cluster.to_owned(),
         subject: String::new(),
         summary: "the agent log and the dashboard have the details".to_owned(),
         remedy: "follow the advice in the agent log".to_owned(),

@@ -10,7 +10,7 @@ use crate::resources::{
 use crate::secret_hints::with_secret_hint;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use rekindle_agent::monitor::overview::How;
+use rekindle_agent::monitor::overview::{How, Standing};
 use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use rekindle_agent::state::cause::{Cause, Component};
 use rekindle_protocol::failure_kind::FailureKind;
@@ -400,6 +400,12 @@ impl ConditionEvaluator<'_> {
             Some(view) if !view.protection.is_protected => {
                 return state("False", "Behind", &view.verdict)
                     .because(Problem::Unprotected(view.protection.state));
+            }
+            Some(view) if view.standing == Standing::Begins => {
+                return state("Unknown", "AgentsBegin", &view.verdict);
+            }
+            Some(view) if view.standing < Standing::Begins => {
+                return state("False", "Alarm", &view.verdict);
             }
             Some(view) => view.verdict.clone(),
             None => "The agents are running, and are waiting for the first backup.".to_owned(),

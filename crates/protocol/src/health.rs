@@ -4,6 +4,7 @@ mod finding;
 
 pub use finding::{FindingKind, Severity};
 
+use crate::assessment::Assessment;
 use crate::auto_recovery::Standing;
 use crate::suggestion::Suggestion;
 use jiff::Timestamp;
@@ -26,6 +27,11 @@ pub const AFTER_RENEWAL: &str = ". Then restart the services that use it, such a
 pub struct HealthReport {
     /// The overall verdict.
     pub verdict: String,
+    /// The answers from which the verdict follows.
+    pub assessment: Assessment,
+    /// Tells the agent that the cluster must be compared with its archives again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_comparison_due: bool,
     /// Cluster ID, in hexadecimal.
     pub cluster: Option<String>,
     /// Number of voting members.

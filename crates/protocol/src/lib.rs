@@ -3,6 +3,7 @@
 //! The writer and the reader share each type, so a renamed field fails to compile. Serialised names
 //! are a released interface.
 
+pub mod assessment;
 pub mod auto_recovery;
 pub mod capture;
 pub mod diagnostics;
@@ -15,4 +16,5 @@ pub mod jobs;
 pub mod pause;
 pub mod protection;
 pub mod restore_job;
+pub mod restore_point;
 pub mod suggestion;

@@ -3,13 +3,16 @@
 //! The agent and `doctor` collect the evidence. Every status that Rekindle shows comes from
 //! [`assess`], so two processes that have read the same facts give the same answer.
 
-use jiff::Timestamp;
+use crate::assessment::Answer;
+use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Time that a scheduled backup may take to finish, and to become known to another host.
 pub const SCHEDULED_BACKUP_DELAY: Duration = Duration::from_mins(15);
+/// How far the clock of a host that has made a backup may be ahead of this host's.
+pub const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
 
 /// A state of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +49,8 @@ pub enum Objective {
     Continuous {
         /// Maximum age of a change that the destination lacks.
         max_lag: Duration,
+        /// What this process has observed. `None` if the cluster's revision is unknown.
+        lag: Option<Lag>,
     },
     /// The destination receives backups on a schedule.
     Scheduled {
@@ -54,9 +59,24 @@ pub enum Objective {
     },
 }
 
-/// The evidence about one archive or snapshot location.
+/// What a comparison of revisions shows about the changes that a destination lacks. The time that is
+/// stored with a backup never shows that the backup is recent, because a clock may have been wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lag {
+    /// The destination has the revision at which this process saw the cluster at this time.
+    CompleteAt(Timestamp),
+    /// The destination has no revision that this process has seen. It was last written at this time,
+    /// or earlier.
+    Since(Timestamp),
+}
+
+/// The evidence about one archive or snapshot location.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DestinationEvidence {
+    /// The path or URL.
+    pub location: String,
+    /// The error with which reading or writing it has failed, if it has.
+    pub failure: Option<String>,
     /// What the storage holds.
     pub contents: Contents,
     /// What the configuration requires.
@@ -70,8 +90,6 @@ pub struct DestinationEvidence {
 pub struct Evidence {
     /// The evidence about each destination.
     pub destinations: Vec<DestinationEvidence>,
-    /// The cluster's latest known state.
-    pub cluster: Option<ClusterPoint>,
     /// Whether the saved host files are complete.
     pub host_files: CheckResult,
 }
@@ -137,9 +155,17 @@ pub struct Protection {
 }
 
 impl DestinationEvidence {
+    /// The newest restore point, or the time since which that is unknown.
+    fn newest(&self, now: Timestamp) -> Result<Option<ClusterPoint>, Timestamp> {
+        match self.contents {
+            Contents::Unread { since } => Err(since),
+            Contents::Read { at, valid_for, .. } if age(at, now) > valid_for => Err(at),
+            Contents::Read { newest, .. } => Ok(newest),
+        }
+    }
+
     /// Returns what could be restored from this destination alone.
-    pub fn assess(&self, cluster: Option<ClusterPoint>, now: Timestamp) -> Protection {
-        let age = |at| Duration::try_from(now.duration_since(at)).unwrap_or_default();
+    pub fn assess(&self, now: Timestamp) -> Protection {
         let answer = |state, time, is_protected| Protection {
             state,
             time,
@@ -147,23 +173,24 @@ impl DestinationEvidence {
             verification: self.verification,
             host_files: CheckResult::NotChecked,
         };
-        let newest = match self.contents {
-            Contents::Unread { since } => return answer(Restorable::Unknown, Some(since), false),
-            Contents::Read { at, valid_for, .. } if age(at) > valid_for => {
-                return answer(Restorable::Unknown, Some(at), false);
-            }
-            Contents::Read { newest: None, .. } => return answer(Restorable::Nothing, None, false),
-            Contents::Read { newest: Some(newest), .. } => newest,
+        let unknown = |since| answer(Restorable::Unknown, Some(since), false);
+        let until = |time: Timestamp| answer(Restorable::Until, Some(time.min(now)), false);
+        let newest = match self.newest(now) {
+            Err(since) => return unknown(since),
+            Ok(None) => return answer(Restorable::Nothing, None, false),
+            Ok(Some(newest)) => newest,
         };
         match self.objective {
-            Objective::Continuous { max_lag } => {
-                // An old restore point stays current while the cluster is idle.
-                let idle =
-                    cluster.filter(|it| it.revision.is_some() && it.revision == newest.revision);
-                let time = idle.map_or(newest.at, |cluster| cluster.at.max(newest.at));
-                let is_current = age(time) < max_lag;
-                let state = if is_current { Restorable::Current } else { Restorable::Until };
-                answer(state, Some(time), is_current)
+            Objective::Continuous { max_lag, lag } => match lag {
+                Some(Lag::CompleteAt(at)) if age(at, now) < max_lag => {
+                    answer(Restorable::Current, Some(at), true)
+                }
+                Some(Lag::CompleteAt(at)) => until(at),
+                Some(Lag::Since(at)) if age(at, now) < max_lag => unknown(at),
+                Some(Lag::Since(_)) | None => until(newest.at),
+            },
+            Objective::Scheduled { .. } if newest.at.duration_since(now) > CLOCK_SKEW_MAX => {
+                unknown(now)
             }
             Objective::Scheduled { deadline } => {
                 let is_on_time = deadline.is_none_or(|deadline| now <= deadline);
@@ -171,28 +198,90 @@ impl DestinationEvidence {
             }
         }
     }
+
+    fn unread(&self) -> Answer {
+        let why = self.failure.as_deref().unwrap_or("the storage has not answered");
+        Answer::unknown(format!("cannot read {}: {why}", self.location))
+    }
+
+    /// Whether this destination has the cluster's writes.
+    fn backed_up(&self, now: Timestamp) -> Answer {
+        let (protection, location) = (self.assess(now), &self.location);
+        let summary = format!("{location}: {}", protection.summary());
+        let answer = match (self.newest(now), self.objective) {
+            (Err(_), _) => self.unread(),
+            _ if protection.is_protected => Answer::passed(summary),
+            (Ok(Some(_)), Objective::Continuous { lag: None, .. }) => {
+                Answer::unknown("the cluster has not told its revision")
+            }
+            _ if protection.state != Restorable::Unknown => Answer::failed(summary),
+            (_, Objective::Continuous { .. }) => {
+                Answer::unknown(format!("the newest writes have not reached {location} yet"))
+            }
+            (_, Objective::Scheduled { .. }) => Answer::unknown(format!(
+                "the newest backup in {location} is dated in the future, so a clock is or was wrong"
+            )),
+        };
+        answer.about(location)
+    }
+
+    /// Whether the restore points that this destination lists can be read.
+    fn readable(&self, now: Timestamp) -> Answer {
+        let location = &self.location;
+        let answer = match self.newest(now) {
+            _ if self.verification == CheckResult::Failed => {
+                Answer::failed(format!("{location} has missing or corrupt data"))
+            }
+            Err(_) => self.unread(),
+            Ok(_) => Answer::passed(format!("{location} answers, and no data is known to be lost")),
+        };
+        answer.about(location)
+    }
 }
 
-/// Returns what could be restored from the best destination. If continuous backup is configured, a
-/// scheduled backup does not count as protection.
+/// The distance between two times. After a step of the clock, a time in the future is not recent either.
+fn age(at: Timestamp, now: Timestamp) -> Duration {
+    now.duration_since(at).unsigned_abs()
+}
+
+impl Evidence {
+    /// The destinations that count as protection. With continuous backup, scheduled backups do not.
+    fn protecting(&self) -> impl Iterator<Item = &DestinationEvidence> {
+        let is_continuous =
+            |it: &DestinationEvidence| matches!(it.objective, Objective::Continuous { .. });
+        let has_continuous = self.destinations.iter().any(is_continuous);
+        self.destinations.iter().filter(move |it| is_continuous(it) == has_continuous)
+    }
+
+    /// Whether every archive with continuous backup has the cluster's writes, or else one scheduled
+    /// backup is on time. `None` without a destination.
+    pub fn backed_up(&self, now: Timestamp) -> Option<Answer> {
+        let answers = self.protecting().map(|it| it.backed_up(now));
+        match self.protecting().next()?.objective {
+            Objective::Continuous { .. } => answers.reduce(Answer::and),
+            Objective::Scheduled { .. } => answers.min_by_key(|answer| answer.outcome),
+        }
+    }
+
+    /// Whether all destinations can be read. `None` without a destination.
+    pub fn readable(&self, now: Timestamp) -> Option<Answer> {
+        self.destinations.iter().map(|it| it.readable(now)).reduce(Answer::and)
+    }
+}
+
+/// Returns what could be restored from the best destination.
 pub fn assess(evidence: &Evidence, now: Timestamp) -> Protection {
     let destinations = &evidence.destinations;
-    let answers = || destinations.iter().map(|it| it.assess(evidence.cluster, now));
+    let answers = || destinations.iter().map(|it| it.assess(now));
     let best = answers().max_by_key(|answer| (answer.state, answer.time));
     let best = best.unwrap_or(Protection { state: Restorable::Nothing, ..Protection::default() });
-    let is_continuous =
-        destinations.iter().any(|it| matches!(it.objective, Objective::Continuous { .. }));
     // A check that has passed says nothing about backups that are gone or cannot be read.
     let confirmed = |result| match result {
         CheckResult::Passed if best.state <= Restorable::Unknown => CheckResult::NotChecked,
         result => result,
     };
     Protection {
-        is_protected: if is_continuous {
-            best.state == Restorable::Current
-        } else {
-            answers().any(|answer| answer.is_protected)
-        },
+        is_protected: evidence.protecting().any(|it| it.assess(now).is_protected),
         verification: confirmed(
             destinations.iter().map(|it| it.verification).max().unwrap_or_default(),
         ),
@@ -238,7 +327,12 @@ mod tests {
     use super::*;
     use Restorable::{Current, Nothing, Unknown, Until};
 
-    const CONTINUOUS: Objective = Objective::Continuous { max_lag: Duration::from_secs(300) };
+    const MAX_LAG: Duration = Duration::from_secs(300);
+    const CONTINUOUS: Objective = Objective::Continuous { max_lag: MAX_LAG, lag: None };
+
+    fn lag(kind: fn(Timestamp) -> Lag, second: i64) -> Objective {
+        Objective::Continuous { max_lag: MAX_LAG, lag: Some(kind(at(second))) }
+    }
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
@@ -256,30 +350,37 @@ mod tests {
         Objective::Scheduled { deadline: Some(at(second)) }
     }
 
-    /// Assesses the destinations at second 1000, when the cluster is at revision 9.
+    /// Assesses the destinations at second 1000.
     #[track_caller]
     fn check(destinations: &[(Contents, Objective)], want: (Restorable, Option<i64>, bool)) {
         let destination = |&(contents, objective): &_| DestinationEvidence {
+            location: String::new(),
+            failure: None,
             contents,
             objective,
             verification: CheckResult::NotChecked,
         };
         let evidence = Evidence {
             destinations: destinations.iter().map(destination).collect(),
-            cluster: Some(point(1000, 9)),
             host_files: CheckResult::NotChecked,
         };
         let got = assess(&evidence, at(1000));
         assert_eq!((got.state, got.time.map(Timestamp::as_second), got.is_protected), want);
         assert_eq!(got.summary().starts_with("Restorable"), got.is_protected, "{got:?}");
+        let outcome = evidence.backed_up(at(1000)).map(|answer| answer.outcome);
+        assert!(got.is_protected || outcome != Some(crate::assessment::Outcome::Passed));
     }
 
     #[test]
-    fn a_restore_point_is_current_if_it_is_recent_or_the_cluster_is_idle() {
-        check(&[(read(990, Some(point(701, 8))), CONTINUOUS)], (Current, Some(701), true));
-        check(&[(read(990, Some(point(700, 8))), CONTINUOUS)], (Until, Some(700), false));
-        check(&[(read(990, Some(point(5, 9))), CONTINUOUS)], (Current, Some(1000), true));
-        check(&[(read(990, Some(point(5, 10))), CONTINUOUS)], (Until, Some(5), false));
+    fn only_an_observed_revision_shows_that_a_restore_point_is_current() {
+        let [old, recent, future] = [5, 999, 5000].map(|time| read(990, Some(point(time, 8))));
+        check(&[(old, lag(Lag::CompleteAt, 701))], (Current, Some(701), true));
+        check(&[(recent, lag(Lag::CompleteAt, 700))], (Until, Some(700), false));
+        check(&[(recent, lag(Lag::CompleteAt, 5000))], (Until, Some(1000), false));
+        check(&[(recent, lag(Lag::Since, 999))], (Unknown, Some(999), false));
+        check(&[(old, lag(Lag::Since, 5))], (Until, Some(5), false));
+        check(&[(recent, CONTINUOUS)], (Until, Some(999), false));
+        check(&[(future, due(9000))], (Unknown, Some(1000), false));
     }
 
     #[test]
@@ -302,7 +403,8 @@ mod tests {
     #[test]
     fn the_best_destination_decides() {
         let unread = (Contents::Unread { since: at(1) }, CONTINUOUS);
-        check(&[unread, (read(990, Some(point(995, 8))), CONTINUOUS)], (Current, Some(995), true));
+        let current = (read(990, Some(point(995, 8))), lag(Lag::CompleteAt, 995));
+        check(&[unread, current], (Current, Some(995), true));
         check(&[unread, (read(990, None), CONTINUOUS)], (Unknown, Some(1), false));
     }
 }

@@ -6,51 +6,69 @@ use rekindle_etcd::{Backend, Member};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::runtime::context::Context;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::ReadKeyOptions;
 use std::collections::BTreeSet;
 
 /// Number of timelines that are read from each archive. The newest may be of an emptied cluster.
 const TIMELINES_MAX: usize = 3;
 
-/// The newest base backup of each recent timeline. Archives that cannot be read are skipped.
-pub(crate) struct Histories(pub Vec<(Archive, BaseEntry)>);
+/// The recent timelines of one or several archives.
+#[derive(Clone, Default)]
+pub(crate) struct Histories {
+    /// The newest base backup of each timeline. Empty without the private key.
+    pub bases: Vec<(Archive, BaseEntry)>,
+    /// The cluster ID and the members of each of those.
+    pub members: Vec<(u64, Vec<Member>)>,
+    /// The history markers, oldest first.
+    pub markers: Vec<HistoryRecord>,
+}
 
 impl Histories {
-    pub(crate) fn read(context: &Context, keys: &ReadKeyOptions) -> Self {
-        let read = |configured| {
-            let archive = open_configured(configured).ok()?;
-            let archive =
-                if archive.is_encrypted() { unlock(context, archive, keys).ok()? } else { archive };
-            let (catalog, mut seen) = (Catalog::read(&archive).ok()?, BTreeSet::new());
-            let bases = catalog.bases().iter().rev().filter(|base| !base.is_detached());
-            let newest = bases.filter(|base| seen.insert(base.timeline()));
-            let newest = newest.take(TIMELINES_MAX).map(|base| (archive.clone(), base.clone()));
-            Some(newest.collect::<Vec<_>>())
-        };
-        let archives = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);
-        Self(archives.filter_map(read).flatten().collect())
+    /// Reads each configured archive.
+    pub(crate) fn read(
+        context: &Context,
+        keys: &ReadKeyOptions,
+    ) -> impl Iterator<Item = Result<Self, Failure>> {
+        context.cluster().into_iter().flat_map(|cluster| &cluster.archives).map(|configured| {
+            Self::of(&Catalog::read(&unlock(context, open_configured(configured)?, keys)?)?)
+        })
+    }
+
+    pub(crate) fn of(catalog: &Catalog<'_>) -> Result<Self, Failure> {
+        let (archive, mut seen) = (catalog.archive(), BTreeSet::new());
+        let mut read = Self { markers: catalog.records()?.valid.clone(), ..Self::default() };
+        let bases = catalog.bases().iter().rev().filter(|base| !base.is_detached());
+        let newest = bases.filter(|base| archive.can_decrypt() && seen.insert(base.timeline()));
+        for base in newest.take(TIMELINES_MAX) {
+            let frame = match read_base(archive, base) {
+                // An earlier timeline only adds addresses, and may be lost or in cold storage.
+                Err(_) if !read.bases.is_empty() => continue,
+                found => found?.frame,
+            };
+            read.members.push((base.cluster().0, Backend::open(&frame)?.facts()?.members));
+            read.bases.push((archive.clone(), base.clone()));
+        }
+        Ok(read)
     }
 
     /// The peer URLs of the members in each base backup.
     pub(crate) fn peer_urls(&self) -> Vec<Vec<String>> {
-        let urls = |members: Vec<Member>| members.into_iter().flat_map(|it| it.peer_urls).collect();
-        self.members().map(|(_, members)| urls(members)).collect()
+        let urls =
+            |members: &[Member]| members.iter().flat_map(|it| it.peer_urls.clone()).collect();
+        self.members.iter().map(|(_, members)| urls(members)).collect()
     }
+}
 
-    /// The cluster ID and the members of each base backup.
-    pub(crate) fn members(&self) -> impl Iterator<Item = (u64, Vec<Member>)> {
-        self.0.iter().filter_map(|(archive, entry)| {
-            let frame = read_base(archive, entry).ok()?.frame;
-            Some((entry.cluster().0, Backend::open(&frame).ok()?.facts().ok()?.members))
-        })
-    }
-
-    /// The history markers of all archives, oldest first.
-    pub(crate) fn markers(&self) -> Vec<HistoryRecord> {
-        let archives = self.0.chunk_by(|(one, _), (next, _)| one.id() == next.id());
-        let read = archives.filter_map(|bases| bases.first()?.0.history_records().ok());
-        let mut markers: Vec<_> = read.flat_map(|records| records.valid).collect();
-        markers.sort_by_key(|marker| marker.time);
-        markers
+impl FromIterator<Self> for Histories {
+    fn from_iter<I: IntoIterator<Item = Self>>(archives: I) -> Self {
+        let mut all = Self::default();
+        for Self { bases, members, markers } in archives {
+            all.bases.extend(bases);
+            all.members.extend(members);
+            all.markers.extend(markers);
+        }
+        all.markers.sort_by_key(|marker| marker.time);
+        all
     }
 }

@@ -33,6 +33,7 @@ const UNKNOWN: &str = "state unknown";
 fn verdict_label(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Healthy => "healthy",
+        Verdict::Unknown => "unknown",
         Verdict::Degraded => "degraded",
         Verdict::NoQuorum => "no quorum",
         Verdict::Unreached => "unreached",
@@ -48,7 +49,7 @@ pub(crate) fn finding_highlights() -> Vec<(String, Tone)> {
 pub(crate) fn health_highlights(verdict: Verdict) -> Vec<(String, Tone)> {
     let tone = match verdict {
         Verdict::Healthy => Tone::Good,
-        Verdict::Degraded => Tone::Warning,
+        Verdict::Unknown | Verdict::Degraded => Tone::Warning,
         Verdict::NoQuorum | Verdict::Unreached => Tone::Bad,
     };
     let mut highlights = finding_highlights();
@@ -102,12 +103,13 @@ fn finding_text(finding: &Finding) -> String {
 }
 
 /// Which members could not be asked, then the members, findings and verdict of a check. `history`
-/// adds which members count as failed.
+/// adds which members count as failed. `unanswered` are the lines about the open questions.
 pub(crate) fn health_text(
     observed: &ObservedCluster,
     health: &Health,
     findings: &[Finding],
     history: Option<&HealthHistory>,
+    unanswered: &str,
 ) -> String {
     let Health { verdict, voters, serving, quorum, leader, .. } = health;
     let unasked = observed.describe_unasked();
@@ -119,6 +121,7 @@ pub(crate) fn health_text(
     let mut out = lead.unwrap_or_default() + &text::table(&COLUMNS, &rows);
     out += &findings_text(findings, |_| String::new(), None);
     out.extend(observed.unchecked_notes().map(|note| format!("note: {note}\n")));
+    out += unanswered;
     out += &coverage_text(observed).unwrap_or_default();
     let unchecked =
         observed.members.iter().filter(|it| it.is_state_unknown() && it.is_voter).count();
@@ -235,8 +238,7 @@ pub(crate) fn health_json(
         members: observed.members.iter().map(|member| member_json(member, history)).collect(),
         findings,
         hashed: hash_coverage(observed),
-        next: None,
-        auto_recovery: None,
+        ..HealthReport::default()
     }
 }
 

@@ -14,6 +14,7 @@ mod remedy;
 pub(crate) mod acceptance;
 pub(crate) mod advice;
 pub(crate) mod archived;
+pub(crate) mod assessment;
 pub mod auto_recovery;
 pub mod check;
 pub(crate) mod deployment;

@@ -130,10 +130,12 @@ actions! {
     RecoverDryRun: "show what a recovery of the cluster would lose",
     RecoverNewest: "replace the running cluster's data with the newest data on any host or in the backup",
     RecoverMember: "restore the cluster from one member's data",
+    RecoverMembership: "restore the cluster from one member's data, with a new member list",
     RecoverDiverged: "replace the running cluster's data with that of the member that matches the archive",
     RecoverSplit: "form one cluster again from the data of one member",
     RecoverPoint: "restore the cluster to a restore point",
     RecoverFarthest: "restore the writes that the cluster has lost",
+    RecoverBeforeRestore: "restore the lost writes, and give up those made since the restore",
     RecoverResume: "resume the unfinished recovery",
     RecoverRollback: "roll back the unfinished recovery",
     RecoverSaved: "restore the cluster from the member's snapshot",
@@ -196,7 +198,14 @@ impl Action {
 
     /// Whether the action repairs this host's stopped member, and so must be able to start it.
     pub(crate) fn starts_member(self) -> bool {
-        matches!(self, Self::Replace | Self::Recover | Self::RecoverNewest | Self::RecoverFarthest)
+        matches!(
+            self,
+            Self::Replace
+                | Self::Recover
+                | Self::RecoverNewest
+                | Self::RecoverFarthest
+                | Self::RecoverBeforeRestore
+        )
     }
 
     /// Whether the action changes the membership or replaces the cluster.
@@ -219,16 +228,28 @@ impl Action {
                 | Self::RecoverDryRun
                 | Self::RecoverNewest
                 | Self::RecoverMember
+                | Self::RecoverMembership
                 | Self::RecoverDiverged
                 | Self::RecoverSplit
                 | Self::RecoverPoint
                 | Self::RecoverFarthest
+                | Self::RecoverBeforeRestore
                 | Self::RecoverResume
                 | Self::RecoverRollback
                 | Self::RecoverSaved
                 | Self::RecoverSnapshot
         )
     }
+}
+
+/// The remedy for entries of earlier members, which an upgrade to etcd 3.6 can bring back. They exist only in
+/// the database, so their removal makes every member panic, also after a restart.
+pub(crate) fn renew_member_list() -> Remedy {
+    remedy![
+        "to write a new member list, run ",
+        Action::RecoverMembership,
+        ". It stops the cluster briefly. Do not use `etcdctl member remove`, because all members would crash"
+    ]
 }
 
 /// The remedy for members that are stopped, lost or corrupt.
@@ -266,6 +287,14 @@ pub(crate) fn check_silent_members() -> Remedy {
         "log in to the members' hosts and check etcd. If the cluster answers there, repair the \
          network. If etcd is only slow, wait. If etcd or the hosts are down, ",
         recover_cluster()
+    ]
+}
+
+/// The remedy for a host whose member has a successor on another host.
+pub(crate) fn turn_host_off() -> Remedy {
+    remedy![
+        "turn the old host off. Another host has taken its place, and has its member's name. Do not \
+         start or replace etcd on the old host"
     ]
 }
 

@@ -11,11 +11,10 @@ use super::response::Reply;
 use crate::jobs::{JobWork, jobs_of};
 use crate::log::Level;
 use crate::supervisor::saved_config_path;
-use jiff::Timestamp;
 use rekindle_config::{Archive, Role};
 use rekindle_k8s::ObjectKey;
 use rekindle_os::child::{ChildOutput, OUTPUT_MAX};
-use serde::Deserialize;
+use rekindle_protocol::restore_point::ResolvedPoint;
 use serde::de::DeserializeOwned;
 use std::io;
 use std::sync::Arc;
@@ -52,17 +51,6 @@ pub(super) fn in_chosen_history(request: &ApiRequest, position: &str) -> Option<
     let point = request.point(AT.point).ok()??;
     let (history, _) = point.split_once(':')?;
     Some(format!("{history}:{position}"))
-}
-
-/// The output of `rekindle archive resolve`.
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct ResolvedPoint {
-    /// The text after the `@` that selects exactly this data.
-    pub point: String,
-    /// `revision` and `time` may be unknown on a host without the private key.
-    pub revision: Option<i64>,
-    pub time: Option<Timestamp>,
-    pub warnings: Vec<String>,
 }
 
 /// An archive that is being inspected for one request.

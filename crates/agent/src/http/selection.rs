@@ -4,7 +4,7 @@
 //! the answer of `rekindle archive resolve`.
 
 use super::Server;
-use super::browse::{AT, ArchiveBrowser, ResolvedPoint};
+use super::browse::{AT, ArchiveBrowser};
 use super::request::ApiRequest;
 use super::response::{Fault, Reply};
 use super::restore_commands::Command;
@@ -12,6 +12,7 @@ use crate::state::activity::{Deletion, Period};
 use jiff::Timestamp;
 use rekindle_config::Archive;
 use rekindle_os::panics;
+use rekindle_protocol::restore_point::ResolvedPoint;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

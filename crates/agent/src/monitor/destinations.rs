@@ -1,11 +1,13 @@
 //! Assesses a cluster's destinations. The overview, the metrics, the alerts and the heartbeat all take
 //! their verdict from here.
 
+use super::summary::sanitize;
 use crate::jobs::records::{Outcome, Record};
 use crate::state::host_files::HostFilesEvidence;
 use crate::state::{AgentState, ClusterState, JobState};
 use jiff::Timestamp;
 use rekindle_config::Archive;
+use rekindle_protocol::assessment::{Answer, Assessment};
 use rekindle_protocol::jobs::JobOutput;
 use rekindle_protocol::protection::{
     self, CheckResult, ClusterPoint, DestinationEvidence, Evidence, Protection, Restorable,
@@ -56,13 +58,19 @@ pub(crate) struct Backups {
     /// What could be restored from the best destination.
     pub protection: Protection,
     pub destinations: Vec<Destination>,
+    /// The answers of the health check, and those about these backups.
+    pub assessment: Assessment,
 }
 
 impl Backups {
     pub(crate) fn of(state: &ClusterState, agent: &AgentState, now: Timestamp) -> Self {
         let Some(cluster) = &state.cluster else {
             let protection = Protection::unknown(Some(agent.started_at));
-            return Self { protection, destinations: Vec::new() };
+            return Self {
+                protection,
+                destinations: Vec::new(),
+                assessment: Assessment::default(),
+            };
         };
         let archives = cluster
             .archives
@@ -71,22 +79,28 @@ impl Backups {
         // Only snapshot jobs have this prefix, because every other kind of job has its own.
         let jobs = state.jobs.iter().filter(|(name, _)| name.starts_with("snapshot-"));
         let snapshots = jobs.map(|(name, job)| of_snapshot_job(name, job, agent, now));
-        let (mut destinations, evidence): (Vec<_>, Vec<_>) = archives.chain(snapshots).unzip();
+        let (mut destinations, mut evidence): (Vec<_>, Vec<_>) = archives.chain(snapshots).unzip();
         let host_files = cluster.archives.iter().map(|archive| match state.host_files(archive) {
             HostFilesEvidence::Checked { gaps: [], .. } => CheckResult::Passed,
             HostFilesEvidence::Checked { .. } => CheckResult::Failed,
             _ => CheckResult::NotChecked,
         });
         let host_files = host_files.max().unwrap_or_default();
-        let cluster = state.latest_point();
-        for (destination, evidence) in destinations.iter_mut().zip(&evidence) {
-            let protection = evidence.assess(cluster, now);
+        for (destination, evidence) in destinations.iter_mut().zip(&mut evidence) {
+            evidence.failure = destination.failure.as_deref().map(sanitize);
+            let protection = evidence.assess(now);
             destination.protection = protection;
             destination.is_outdated =
                 protection.state == Restorable::Until && !protection.is_protected;
         }
-        let evidence = Evidence { destinations: evidence, cluster, host_files };
-        Self { protection: protection::assess(&evidence, now), destinations }
+        let evidence = Evidence { destinations: evidence, host_files };
+        let only_monitored = || Answer::not_applicable("no backup is configured");
+        let assessment = Assessment {
+            backed_up: evidence.backed_up(now).unwrap_or_else(only_monitored),
+            readable: evidence.readable(now).unwrap_or_else(only_monitored),
+            ..state.health.assessment(&cluster.check, now)
+        };
+        Self { protection: protection::assess(&evidence, now), destinations, assessment }
     }
 }
 

@@ -9,6 +9,7 @@ use crate::state::{AgentState, ArchiveChecks, ClusterState, JobState};
 use crate::text::group_digits;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::ArchiveCheck;
+use rekindle_protocol::assessment::{self, Assessment};
 use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::protection::{CheckResult, Protection, Restorable};
 use schemars::JsonSchema;
@@ -26,9 +27,9 @@ const STARTUP_GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(60);
 pub enum Standing {
     /// No backup: the cluster cannot be restored now.
     Lost,
-    /// Critical: the newest restore point is too old, or a critical alert is firing.
+    /// Critical: a question has failed, or a critical alert is firing.
     Urgent,
-    /// Unknown: the agent has just started, or cannot read the backups.
+    /// Unknown: a question has no answer, for example because the agent has just started.
     #[default]
     Begins,
     /// Warning: the cluster can be restored, but a warning alert is firing.
@@ -50,6 +51,15 @@ impl Standing {
             _ if !protection.is_protected => Self::Urgent,
             (_, Some(Severity::Warning)) => Self::Warned,
             (_, None) => Self::Well,
+        }
+    }
+
+    /// The best status that these answers allow.
+    fn allowed_by(assessment: &Assessment) -> Self {
+        match assessment.verdict() {
+            assessment::Outcome::Failed => Self::Urgent,
+            assessment::Outcome::Unknown => Self::Begins,
+            assessment::Outcome::Passed | assessment::Outcome::NotApplicable => Self::Well,
         }
     }
 
@@ -75,6 +85,9 @@ pub struct ClusterView {
     pub standing: Standing,
     /// The backup status as a sentence.
     pub verdict: String,
+    /// The answers from which the status follows.
+    #[serde(default)]
+    pub assessment: Assessment,
     /// What could be restored now.
     #[serde(default)]
     pub protection: Protection,
@@ -106,7 +119,8 @@ impl ClusterView {
     pub fn mark_unknown(&mut self, since: Option<Timestamp>) {
         self.protection = Protection::unknown(since);
         self.standing = self.standing.min(Standing::Begins);
-        self.verdict = verdict(&self.protection, &[]);
+        self.assessment = Assessment::default();
+        self.verdict = verdict(&self.protection, &self.assessment, &[]);
     }
 
     /// Adds alerts from another source, and updates the status and the verdict.
@@ -115,7 +129,7 @@ impl ClusterView {
         self.alarms.splice(..0, alerts.iter().cloned());
         self.alarms.sort_by_key(display_order);
         self.standing = self.standing.min(Standing::of(&self.protection, Some(severity)));
-        self.verdict = verdict(&self.protection, &self.alarms);
+        self.verdict = verdict(&self.protection, &self.assessment, &self.alarms);
     }
 }
 
@@ -198,9 +212,11 @@ pub fn headline(standings: &[Standing]) -> String {
         Standing::Warned => {
             format!("All {all} clusters can be restored. Warnings are firing for {count} of them.")
         }
-        Standing::Begins if all == 1 => "The state of the backups is unknown.".to_owned(),
+        Standing::Begins if all == 1 => {
+            "The state of the cluster or its backups is unknown.".to_owned()
+        }
         Standing::Begins => {
-            format!("The state of the backups is unknown for {count} of {all} clusters.")
+            format!("The state is unknown for {count} of {all} clusters.")
         }
         Standing::Well => format!("All {all} clusters can be restored."),
     }
@@ -215,7 +231,7 @@ pub fn view(
 ) -> ClusterView {
     let mut alarms = affecting(name, &agent_state.alerts);
     alarms.sort_by_key(|alarm| (display_order(alarm), alarm.since));
-    let Backups { protection, destinations } = Backups::of(state, agent_state, now);
+    let Backups { protection, destinations, assessment } = Backups::of(state, agent_state, now);
     let newest = destinations.iter().filter_map(|it| it.newest.clone()).max_by_key(|it| it.at);
     let health = &state.health;
     let members = health.checked_at.map(|_| Voters {
@@ -228,7 +244,8 @@ pub fn view(
         && now.duration_since(agent_state.started_at) < STARTUP_GRACE_PERIOD
         && destinations.iter().all(|it| it.failure.is_none());
     let known = if awaits_first { Protection::unknown(None) } else { protection };
-    let standing = Standing::of(&known, alarms.first().map(|alarm| alarm.severity));
+    let allowed = if awaits_first { Standing::Begins } else { Standing::allowed_by(&assessment) };
+    let standing = Standing::of(&known, alarms.first().map(|alarm| alarm.severity)).min(allowed);
     let drilled = state.jobs.iter().filter(|(name, _)| name.starts_with("drill-"));
     let drilled = drilled
         .filter_map(|(_, job)| successful_run(job))
@@ -238,7 +255,8 @@ pub fn view(
     ClusterView {
         name: name.to_owned(),
         standing,
-        verdict: verdict(&protection, &alarms),
+        verdict: verdict(&protection, &assessment, &alarms),
+        assessment,
         protection,
         newest,
         proofs: proofs(state),
@@ -264,7 +282,7 @@ fn display_order(alarm: &Alarm) -> (Severity, bool) {
 }
 
 /// The verdict as a sentence. Alerts only add to it.
-fn verdict(protection: &Protection, alarms: &[Alarm]) -> String {
+fn verdict(protection: &Protection, answers: &Assessment, alarms: &[Alarm]) -> String {
     let has = |names: &[AlertName]| alarms.iter().any(|alarm| names.contains(&alarm.name));
     let summary = protection.summary();
     if has(&[AlertName::NoQuorum]) {
@@ -272,6 +290,8 @@ fn verdict(protection: &Protection, alarms: &[Alarm]) -> String {
     }
     let has_failed =
         [protection.verification, protection.host_files].contains(&CheckResult::Failed);
+    let open =
+        answers.first(answers.verdict()).filter(|(_, it)| it.outcome > assessment::Outcome::Passed);
     let addition = match alarms.first().map(|alarm| alarm.severity) {
         _ if !protection.is_protected || has_failed => "",
         Some(Severity::Critical)
@@ -283,6 +303,12 @@ fn verdict(protection: &Protection, alarms: &[Alarm]) -> String {
             ", but backups have stopped"
         }
         Some(Severity::Critical) => ", but a critical alert is firing",
+        _ if let Some((question, answer)) = open => &match answer.outcome {
+            assessment::Outcome::Failed => {
+                format!(", but {}", super::summary::sanitize(&answer.detail))
+            }
+            _ => format!(", but it is unknown whether {}", question.statement()),
+        },
         Some(Severity::Warning) => match super::causes::group_by_cause(alarms).len() {
             1 => ", with 1 warning",
             count => &format!(", with {count} warnings"),
@@ -406,7 +432,8 @@ mod tests {
     }
 
     fn state() -> ClusterState {
-        let yaml = "clusters:\n- {name: a, endpoints: ['h:1'], archives: [{place: /a}]}\n";
+        let yaml = "clusters:\n- {name: a, endpoints: ['h:1'], archives: [{place: /a}], \
+                    healthCheck: {enabled: false}}\n";
         let cluster = Config::parse(yaml).unwrap().clusters.remove(0);
         ClusterState {
             cluster: Some(Arc::new(cluster)),

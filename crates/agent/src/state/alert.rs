@@ -176,7 +176,8 @@ alerts! {
         "Critical: automatic recovery is in progress or is waiting for an administrator. Warning: \
          automatic recovery has been unavailable for 30 minutes.";
     NotChecked: State, [Warning], "Health check cannot run",
-        "The agent cannot run the health check of the members.";
+        "The agent cannot run the health check, or one of its answers has been unknown for \
+         `alerts.maxLag`.";
     OneDestination: State, [Warning], "Only one backup location",
         "All backups are stored in one location.";
     ArchiveInCluster: State, [Warning], "Archive is stored in its own cluster",

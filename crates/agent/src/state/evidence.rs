@@ -10,7 +10,8 @@ use rekindle_archive::Location;
 use rekindle_config::Archive;
 use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::protection::{
-    CheckResult, ClusterPoint, Contents, DestinationEvidence, Objective, SCHEDULED_BACKUP_DELAY,
+    CLOCK_SKEW_MAX, CheckResult, ClusterPoint, Contents, DestinationEvidence, Lag, Objective,
+    SCHEDULED_BACKUP_DELAY,
 };
 use std::time::Duration;
 
@@ -78,9 +79,30 @@ impl ClusterState {
             return None;
         }
         let listed = self.listings.get(place)?.points.as_ref()?.1.newest()?;
-        let logged = self.log_end(place).map(|(revision, at)| (at, revision));
-        let (at, revision) = logged.max(Some((listed.at, listed.revision_max)))?;
+        let is_newer = |&(revision, at): &_| revision > listed.revision_max || at >= listed.at;
+        let logged = self.log_end(place).filter(is_newer);
+        let (revision, at) = logged.unwrap_or((listed.revision_max, listed.at));
         Some(ClusterPoint { at, revision: Some(revision) })
+    }
+
+    /// How far an archive is behind the revisions that continuous backup has seen.
+    pub(crate) fn lag(&self, place: &str) -> Option<Lag> {
+        let (capture, cluster) = (self.capture.as_ref()?, self.latest_point()?);
+        let newest = self.newest_point(place)?;
+        if newest.revision == cluster.revision {
+            return Some(Lag::CompleteAt(cluster.at));
+        }
+        let pending = self.archives.get(place).into_iter().flat_map(|it| &it.pending_revisions);
+        // A restore point beyond the cluster's revision is of another history.
+        let is_stored = |(revision, _): &(i64, Timestamp)| {
+            Some(*revision) <= newest.revision && newest.revision < cluster.revision
+        };
+        let seen = capture.revision_samples.iter().map(|(at, revision)| (*revision, *at));
+        let seen = seen.chain(pending.copied()).filter(is_stored);
+        Some(match seen.chain(self.log_end(place)).max() {
+            Some((_, at)) => Lag::CompleteAt(at),
+            None => Lag::Since(newest.at.min(capture.first_started_at)),
+        })
     }
 
     /// The time when a job found corrupt data in `archive`, unless a verification has passed since.
@@ -103,10 +125,17 @@ impl ClusterState {
         agent: &AgentState,
         now: Timestamp,
     ) -> DestinationEvidence {
-        let newest = self.newest_point(&archive.place);
-        let objective = match &self.capture {
-            Some(_) => Objective::Continuous { max_lag: agent.max_lag },
-            None => scheduled(self.jobs.get(&format!("base-{}", archive.name)), newest, agent),
+        let mut newest = self.newest_point(&archive.place);
+        let objective = if self.capture.is_some() {
+            Objective::Continuous { max_lag: agent.max_lag, lag: self.lag(&archive.place) }
+        } else {
+            // A backup that is dated in the future counts only if there is no other.
+            let listed = self.listings.get(&archive.place).and_then(|it| it.points.as_ref());
+            let dated =
+                listed.and_then(|(_, it)| it.at(now.saturating_add(CLOCK_SKEW_MAX).ok()?));
+            let dated = dated.map(|it| ClusterPoint { at: it.at, revision: Some(it.revision_max) });
+            newest = newest.map(|newest| dated.unwrap_or(newest));
+            scheduled(self.jobs.get(&format!("base-{}", archive.name)), newest, agent)
         };
         let checks = self.checks.get(&archive.place);
         let verification = if self.data_loss_since(archive).is_some() {
@@ -126,7 +155,8 @@ impl ClusterState {
             }
             Err(since) => Contents::Unread { since: since.unwrap_or(self.started_at(agent)) },
         };
-        DestinationEvidence { contents, objective, verification }
+        let location = archive.place.clone();
+        DestinationEvidence { location, failure: None, contents, objective, verification }
     }
 
     /// The time when the storage last confirmed what the agent knows about an archive. The error is
@@ -228,7 +258,8 @@ impl JobState {
             (None, at) => Contents::Read { at: at.unwrap_or(now), valid_for, newest },
         };
         let objective = scheduled(Some(self), newest, agent);
-        DestinationEvidence { contents, objective, verification: CheckResult::NotChecked }
+        let (location, verification) = (self.location.clone(), CheckResult::NotChecked);
+        DestinationEvidence { location, failure: None, contents, objective, verification }
     }
 }
 

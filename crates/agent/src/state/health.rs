@@ -3,9 +3,14 @@
 use super::alert::AlertName;
 use super::cause::{Cause, finding_rank, is_cluster_failure};
 use jiff::Timestamp;
+use rekindle_protocol::assessment::{Answer, Assessment, Outcome};
 use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::health::{Finding, FindingKind, HealthReport, Next};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Timeout for one `rekindle check` process, which normally finishes within seconds.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Thresholds that keep brief changes in health from raising or resolving alerts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +71,8 @@ pub struct Health {
     pub failure: Option<(Timestamp, String)>,
     /// The kind of that failure.
     pub failure_kind: FailureKind,
+    /// Time since which every check has left a question without an answer, although the cluster had a quorum.
+    pub unknown_since: Option<Timestamp>,
     /// Tracked problems, by kind and member.
     pub problems: BTreeMap<ProblemKey, TrackedProblem>,
     /// Time since which an action has been needed, and the currently recommended action.
@@ -121,10 +128,31 @@ impl Health {
         if self.needed_action.is_none() {
             self.repair_blocker = None;
         }
+        let answers = &report.assessment;
+        let is_open =
+            answers.quorum.outcome == Outcome::Passed && answers.first(Outcome::Unknown).is_some();
+        self.unknown_since = is_open.then(|| self.unknown_since.unwrap_or(now));
         self.report = report;
         self.checked_at = Some(now);
         self.is_ahead_of_alerts = true;
         self.failure = None;
+    }
+
+    /// The answers about the cluster. They count until the next check must have ended.
+    pub(crate) fn assessment(&self, config: &rekindle_config::Check, now: Timestamp) -> Assessment {
+        let lifetime = config.every.0.saturating_add(CHECK_TIMEOUT * 2);
+        let answer = match (&self.failure, self.checked_at) {
+            _ if !config.enabled => Answer::not_applicable("the health check is disabled"),
+            (Some((_, why)), _) => {
+                Answer::unknown(rekindle_protocol::diagnostics::split_remedy(why).0)
+            }
+            (None, Some(at)) if now.duration_since(at).unsigned_abs() <= lifetime => {
+                return self.report.assessment.clone();
+            }
+            (None, _) => Answer::default(),
+        };
+        let [quorum, members, only_cluster, has_archived_writes] = [(); 4].map(|()| answer.clone());
+        Assessment { quorum, members, only_cluster, has_archived_writes, ..Assessment::default() }
     }
 
     /// Whether the last check no longer found a confirmed problem, so that only further checks

@@ -342,7 +342,8 @@ impl CaptureState {
 
     /// Records a sample of the cluster's revision, at most one per [`SAMPLE_INTERVAL`].
     fn sample_revision(&mut self, revision: i64, at: Timestamp) {
-        let is_new = |(last, _): &(Timestamp, i64)| at.duration_since(*last) >= SAMPLE_INTERVAL;
+        let is_new =
+            |(last, _): &(Timestamp, i64)| at.duration_since(*last).abs() >= SAMPLE_INTERVAL;
         if !self.revision_samples.back().is_none_or(is_new) {
             return;
         }
@@ -355,14 +356,6 @@ impl CaptureState {
         if self.revision_samples.len() > SAMPLES_MAX {
             self.revision_samples.pop_front();
         }
-    }
-
-    /// Returns the nearest sampled revisions before and after `moment`, if there are any.
-    pub(crate) fn revisions_around(&self, moment: Timestamp) -> (Option<i64>, Option<i64>) {
-        let behind = self.revision_samples.partition_point(|(at, _)| *at <= moment);
-        let revision =
-            |place: usize| self.revision_samples.get(place).map(|(_, revision)| *revision);
-        (behind.checked_sub(1).and_then(revision), revision(behind))
     }
 }
 

@@ -122,7 +122,6 @@ fn standby_compares_revisions_to_date_the_newest_restore_point() {
 #[test]
 fn samples_cluster_revision_over_time() {
     let mut capture = CaptureState::new(at(0));
-    assert_eq!(capture.revisions_around(at(5)), (None, None));
     // One minute of writes, two idle hours, then another write.
     for second in 0..60 {
         capture.sample_revision(100 + second, at(second));
@@ -131,11 +130,8 @@ fn samples_cluster_revision_over_time() {
         capture.sample_revision(160, at(second));
     }
     capture.sample_revision(200, at(7300));
-    assert_eq!(capture.revisions_around(at(20)), (Some(115), Some(130)));
-    assert_eq!(capture.revisions_around(at(3600)), (Some(160), Some(160)));
-    assert_eq!(capture.revisions_around(at(7299)), (Some(160), Some(200)));
-    assert_eq!(capture.revisions_around(at(9000)), (Some(200), None));
-    assert!(capture.revision_samples.len() < 10, "{:?}", capture.revision_samples);
+    let revisions = Vec::from_iter(capture.revision_samples.iter().map(|(_, revision)| *revision));
+    assert_eq!(revisions, [100, 115, 130, 145, 160, 160, 200]);
 }
 
 #[test]

@@ -6,20 +6,24 @@ use super::state_dir::scratch_directory;
 use crate::jobs::records::{self, AgentIdentity, JobRun, Outcome, Record, now};
 use crate::log::Level;
 use crate::state::alert::RECHECK_INTERVAL;
-use crate::state::health::HealthThresholds;
+use crate::state::health::{CHECK_TIMEOUT, HealthThresholds};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Store, StoreError};
 use rekindle_os::child::OnFreeze;
 use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_protocol::assessment;
 use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::failure_kind::FailureKind;
-use rekindle_protocol::health::{Decision, HealthReport, Next, STATE_FILE, Step};
+use rekindle_protocol::health::{Decision, HealthReport, Next, STATE_FILE, Severity, Step};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-/// Timeout for one `rekindle check` process, which normally finishes within seconds.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a comparison of the cluster with its archives. The storage's own timeouts are shorter.
+const COMPARISON_TIMEOUT: Duration = Duration::from_mins(30);
+/// Interval for looking whether the next check is needed early.
+const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for one repair. A member with a large database needs a long time to catch up.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// Minimum time before retrying a failed repair, and between replacements of the same member.
@@ -33,21 +37,58 @@ const JOB: &str = "repair";
 pub(super) fn run(context: &Arc<ClusterContext>) {
     let mut repairer = Repairer { context, limits: RepairLimits::default() };
     let mut history = HistoryFile::load(&context.directory);
-    loop {
-        let (began, check) = (Instant::now(), &context.cluster.check);
-        let next = run_check(context, &mut history);
-        next.iter().for_each(|next| repairer.repair_if_allowed(next));
-        // With automatic repair, check more often while a problem is unconfirmed, so that the
-        // repair starts sooner.
-        let waits = check.repair && next.is_some_and(|next| next.decision == Decision::Wait);
-        let every = check.every.0 / if waits { check.fails_after.max(1) } else { 1 };
-        let is_recovering = context.with_state(|state| state.health.is_recovering());
-        let every = if is_recovering { every.min(RECHECK_INTERVAL) } else { every };
-        if context.stop.wait(every.saturating_sub(began.elapsed()).max(Duration::from_millis(100)))
-        {
-            return;
+    // After the agent's start or a new timeline, a kept comparison may be about other data.
+    let started_at = now().as_millisecond();
+    let epoch = || {
+        let timelines = context.with_state(|it| it.capture.as_ref().map(|it| it.timeline_changes));
+        format!("--agent-epoch={started_at}.{}", timelines.unwrap_or_default())
+    };
+    std::thread::scope(|scope| {
+        let mut comparison: Option<ScopedJoinHandle<'_, bool>> = None;
+        loop {
+            let (began, check, checked_epoch) = (Instant::now(), &context.cluster.check, epoch());
+            let report = run_check(context, &mut history, &checked_epoch);
+            let report = report.unwrap_or_default();
+            // The comparison runs beside the checks, so that a slow storage delays no alert and no repair.
+            if report.is_comparison_due && comparison.is_none() {
+                let (path, flags) =
+                    (history.path(context), [checked_epoch.clone(), "--compare-only".to_owned()]);
+                comparison = Some(scope.spawn(move || compare(context, path.as_deref(), &flags)));
+            }
+            report.next.iter().for_each(|next| repairer.repair_if_allowed(next));
+            // With automatic repair, check more often while a problem is unconfirmed, so that the
+            // repair starts sooner.
+            let waits = check.repair && report.next.is_some_and(|it| it.decision == Decision::Wait);
+            let every = check.every.0 / if waits { check.fails_after.max(1) } else { 1 };
+            let is_recovering = context.with_state(|state| state.health.is_recovering());
+            let every = if is_recovering { every.min(RECHECK_INTERVAL) } else { every };
+            // An early check would also count towards the failure threshold of a finding.
+            let may_wake = report.findings.iter().all(|it| it.severity != Severity::Urgent);
+            let is_unknown = report.assessment.verdict() == assessment::Outcome::Unknown;
+            loop {
+                let left = every.saturating_sub(began.elapsed());
+                if context.stop.wait(left.clamp(Duration::from_millis(100), WAKE_INTERVAL)) {
+                    return;
+                }
+                let ended = comparison.take_if(|it| it.is_finished());
+                let has_result = ended.is_some_and(|it| it.join().unwrap_or_default());
+                let has_news = (is_unknown && has_result) || epoch() != checked_epoch;
+                if began.elapsed() >= every || (may_wake && has_news) {
+                    break;
+                }
+            }
         }
+    });
+}
+
+/// Compares the cluster with its archives, and leaves the result beside `history`. Returns whether it has.
+fn compare(context: &ClusterContext, history: Option<&Path>, flags: &[String]) -> bool {
+    let result = check_once(context, history, flags, COMPARISON_TIMEOUT);
+    if let Some(failure) = result.as_ref().err().filter(|_| !context.stop.is_set()) {
+        let text = format!("cannot compare the cluster with its archives: {}", failure.reason());
+        context.log(Level::Warning, None, text);
     }
+    result.is_ok() && history.is_some()
 }
 
 /// Chooses the file in which `rekindle check` keeps its results. While the state disk fails, that
@@ -56,19 +97,13 @@ struct HistoryFile {
     scratch: Option<tempfile::TempDir>,
     /// The file's contents after the last check, which move with it.
     contents: Option<Vec<u8>>,
-    /// The number of new timelines that the agent had seen before the last check, if it has run one.
-    timeline_changes: Option<u64>,
 }
 
 impl HistoryFile {
     /// Starts with the results of the agent's previous run, which a full disk can still provide.
     /// Without them, a confirmed problem would count as unconfirmed, and its alert would resolve.
     fn load(directory: &Path) -> Self {
-        Self {
-            scratch: None,
-            contents: std::fs::read(directory.join(STATE_FILE)).ok(),
-            timeline_changes: None,
-        }
+        Self { scratch: None, contents: std::fs::read(directory.join(STATE_FILE)).ok() }
     }
 
     /// Returns `None` if no directory is writable.
@@ -87,22 +122,21 @@ impl HistoryFile {
     }
 }
 
-fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next> {
-    let mut path = history.path(context);
-    // After the agent's start or a new timeline, the file's results may be about other data.
-    let changes = Some(
-        context.with_state(|state| state.capture.as_ref().map_or(0, |it| it.timeline_changes)),
-    );
-    let compare_again = changes != history.timeline_changes;
-    let mut result = check_once(context, path.as_deref(), compare_again);
+fn run_check(
+    context: &ClusterContext,
+    history: &mut HistoryFile,
+    epoch: &str,
+) -> Option<HealthReport> {
+    let (mut path, flags) = (history.path(context), [epoch.to_owned()]);
+    let mut result = check_once(context, path.as_deref(), &flags, CHECK_TIMEOUT);
     let state_file = context.directory.join(STATE_FILE).display().to_string();
     if let Err(failure) = &result
-        && failure.path.as_deref() == Some(&state_file)
+        && failure.path.as_ref().is_some_and(|path| path.starts_with(&state_file))
     {
         let cause = failure.message.clone();
         context.with_state(|state| state.disk.record_failure(cause, now()));
         path = history.path(context);
-        result = check_once(context, path.as_deref(), compare_again);
+        result = check_once(context, path.as_deref(), &flags, CHECK_TIMEOUT);
     }
     if context.stop.is_set() {
         return None;
@@ -112,11 +146,10 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
             let check = &context.cluster.check;
             let thresholds =
                 HealthThresholds { failure: check.fails_after, success: check.well_after };
-            let next = report.next.clone().unwrap_or_default();
-            context.with_state(|state| state.health.apply_report(report, now(), thresholds));
-            history.timeline_changes = changes;
+            context
+                .with_state(|state| state.health.apply_report(report.clone(), now(), thresholds));
             history.contents = path.and_then(|path| std::fs::read(path).ok());
-            Some(next)
+            Some(report)
         }
         Err(failure) => {
             let cause = failure.reason();
@@ -137,15 +170,16 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
 fn check_once(
     context: &ClusterContext,
     history: Option<&Path>,
-    compare_again: bool,
+    flags: &[String],
+    timeout: Duration,
 ) -> Result<HealthReport, CommandFailure> {
     let check = &context.cluster.check;
     let mut args = vec!["check".to_owned()];
     args.extend(history.map(|path| format!("--state={}", path.display())));
-    args.extend(compare_again.then(|| "--compare-again".to_owned()));
+    args.extend_from_slice(flags);
     args.push(format!("--failure-threshold={}", check.fails_after));
     args.push(format!("--success-threshold={}", check.well_after));
-    let ended = context.program.run(&args, &context.stop, CHECK_TIMEOUT, |_| ());
+    let ended = context.program.run(&args, &context.stop, timeout, |_| ());
     let ended = ended
         .map_err(|error| CommandFailure::new(format!("cannot start `rekindle check`: {error}")))?;
     serde_json::from_str(ended.stdout.trim()).map_err(|error| match &ended.failure {

@@ -21,6 +21,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     Archive, BaseEntry, BaseRevisions, Error, ListedObject, LogCursor, LogRange, Loss,
 };
+use rekindle_protocol::protection::Lag;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -137,15 +138,21 @@ fn follow_log(
     looked: &mut ListingCache,
 ) {
     let (place, max_lag) = (&*archive.place, context.shared.lock().max_lag);
-    let is_due = |log: &&mut FollowedLog| log.checked_at.elapsed() >= max_lag / 6;
-    let Some(log) = looked.log.as_mut().filter(is_due) else { return };
-    let is_behind = context.with_state(|state| {
+    let Some(log) = &mut looked.log else { return };
+    let interval = context.with_state(|state| {
         state.listings.get(place).filter(|listing| listing.incomplete_since.is_none())?;
-        let (newest, cluster) = state.newest_point(place).zip(state.latest_point())?;
-        let lag = cluster.at.duration_since(newest.at);
-        Some(newest.revision != cluster.revision && lag.unsigned_abs() >= max_lag - max_lag / 3)
+        let (capture, cluster) = state.capture.as_ref().zip(state.latest_point())?;
+        let age = |at: Timestamp| cluster.at.duration_since(at).unsigned_abs();
+        match state.lag(place)? {
+            Lag::CompleteAt(at) => (age(at) >= max_lag - max_lag / 3).then_some(max_lag / 6),
+            // After the agent's start, the status is unknown until the archive has caught up once.
+            Lag::Since(_) if age(capture.first_started_at) < max_lag => {
+                Some(RECHECK_INTERVAL.min(max_lag / 6))
+            }
+            Lag::Since(_) => Some(max_lag / 6),
+        }
     });
-    if is_behind != Some(true) {
+    if interval.is_none_or(|interval| log.checked_at.elapsed() < interval) {
         return;
     }
     log.checked_at = Instant::now();

@@ -3,6 +3,7 @@
 use super::candidates::{Candidate, Candidates};
 use super::catalog::Catalog;
 use super::evidence::MemberEvidence;
+use super::lineage::unrecorded_bump;
 use super::resolve::RETIRED_AFTER_MS;
 use super::standing::Standing;
 use super::view::END_OF_TIME;
@@ -95,7 +96,9 @@ pub fn record_decision(
         HistoryEvent::Start => {
             // Without the private key, a fork may look like a restart of `capture`.
             let may_have_forked = history.is_some_and(|it| it.timelines.len() > 1);
-            !given_up.is_empty() || decision.keeps_data() && may_have_forked && !is_repeated
+            let is_bumped = unrecorded_bump(catalog, cluster, now)?.is_some();
+            !given_up.is_empty()
+                || decision.keeps_data() && (may_have_forked && !is_repeated || is_bumped)
         }
         // In the copy's own archive, it is the real cluster.
         HistoryEvent::Copy => history.is_some() || decision.event != HistoryEvent::Copy,
@@ -181,13 +184,14 @@ impl RecordPlan<'_> {
     }
 
     /// The rivals of the source's history, and the histories in whose place it has started without a
-    /// restore of another cluster.
+    /// recorded restore of another cluster.
     fn displaced(&self) -> Vec<GivenUp> {
         let Some(kept) = self.history else { return Vec::new() };
         let all = &self.candidates.all;
         let earlier: Vec<_> = all.iter().take_while(|history| *history != kept).collect();
+        let is_recorded_restore = kept.is_restored && self.standing.is_recorded(kept);
         let displaced = all.iter().filter(|history| {
-            let has_ended = !kept.is_restored && !history.span.runs_beside(&kept.span);
+            let has_ended = !is_recorded_restore && !history.span.runs_beside(&kept.span);
             let is_left = earlier.contains(history)
                 && (history.span.cluster == kept.span.cluster || has_ended)
                 && !self.standing.is_given_up(history)

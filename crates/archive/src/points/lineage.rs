@@ -5,10 +5,12 @@
 
 use super::candidates::{Candidate, Candidates, share};
 use super::catalog::{Catalog, ClusterSpan};
+use super::newest::{HistoryEnd, LiveCluster};
 use super::periods::Return;
 use super::resolve::RETIRED_AFTER_MS;
 use super::standing::Standing;
 use super::view::END_OF_TIME;
+use crate::ancestry::peer_urls;
 use crate::catalog::history_record::HistoryEvent;
 use crate::error::Error;
 use crate::format::TimelineId;
@@ -16,6 +18,9 @@ use crate::format::header::Moment;
 use crate::plan::entry::BaseEntry;
 use rekindle_etcd::ClusterId;
 use std::collections::BTreeSet;
+
+/// The smallest revision bump that is told from an inexact raft index, which etcd 3.4 can save.
+const MIN_BUMP: i128 = 100;
 
 /// The timelines of the clusters that are neither predecessors nor successors of that of `base`.
 pub(super) fn timelines_apart_from(
@@ -90,6 +95,88 @@ pub(super) fn displaced_by(
     }))
 }
 
+/// A history whose place a restored cluster has taken, although no record says so.
+#[derive(Clone, Debug)]
+pub struct UnrecordedRestore {
+    /// The end of that history.
+    pub previous: HistoryEnd,
+    /// The peer URLs of its members, if they can be read.
+    pub peer_urls: Option<Vec<String>>,
+    /// The lowest revision at which the restored cluster has been seen.
+    pub first_revision: i64,
+}
+
+/// The history that was backed up until `live` was restored, unless a record has decided between them.
+pub(super) fn unrecorded_restore(
+    catalog: &Catalog<'_>,
+    live: LiveCluster,
+    now: Moment,
+) -> Result<Option<UnrecordedRestore>, Error> {
+    let records = &catalog.records()?.valid;
+    if live.is_restored
+        && let Some((before, after)) = unrecorded_bump(catalog, live.id, now)?
+    {
+        let own = catalog.bases_of_timeline(before.timeline());
+        let last = own.filter(|it| it.revision() < after.revision()).max_by_key(|it| it.revision());
+        let log = catalog.log_after(last.unwrap_or(before))?;
+        let time = log.end_time_and_gap()?.0.unwrap_or_default().max(before.time());
+        return Ok(Some(UnrecordedRestore {
+            previous: HistoryEnd {
+                cluster: live.id,
+                timeline: before.timeline(),
+                revision: log.last(),
+                time,
+            },
+            peer_urls: peer_urls(catalog.archive(), before),
+            first_revision: after.revision().get(),
+        }));
+    }
+    if catalog.bases().iter().all(|base| base.cluster() == live.id)
+        || records.iter().any(|record| record.cluster == live.id)
+    {
+        return Ok(None);
+    }
+    let candidates = Candidates::of_histories(catalog, now)?;
+    let standing = Standing::of_records(&candidates, records);
+    let own = candidates.of_cluster(live.id).next();
+    let earlier = candidates.all.iter().take_while(|other| Some(*other) != own);
+    let previous = earlier.filter(|it| !standing.is_aside(it)).last().filter(|previous| {
+        own.map_or(live.is_restored, |own| own.is_restored && !own.span.runs_beside(&previous.span))
+            && !standing.is_given_up(previous)
+            && !previous.span.is_silent(now, RETIRED_AFTER_MS)
+    });
+    let first = own.and_then(|own| candidates.bases_of(own).first());
+    Ok(previous.map(|previous| UnrecordedRestore {
+        previous: HistoryEnd::new(previous.id, &previous.span),
+        peer_urls: candidates.peer_urls(previous),
+        first_revision: first.map_or(live.revision, |base| base.revision().get()),
+    }))
+}
+
+/// The base backups before and after a recent restore that has kept the cluster's ID and has bumped its
+/// revision, unless a record has followed. Without a bump, each revision takes a raft entry.
+pub(super) fn unrecorded_bump<'a>(
+    catalog: &'a Catalog<'_>,
+    cluster: ClusterId,
+    now: Moment,
+) -> Result<Option<(&'a BaseEntry, &'a BaseEntry)>, Error> {
+    let mut own: Vec<_> = catalog.bases().iter().filter(|it| it.cluster() == cluster).collect();
+    own.retain(|base| !base.is_detached() && base.header.facts.index.0 > 0);
+    own.sort_by_key(|base| base.time());
+    let ahead = |base: &BaseEntry| {
+        i128::from(base.revision().get()) - i128::from(base.header.facts.index.0)
+    };
+    let records = catalog.records()?.valid.iter().filter(|record| record.cluster == cluster);
+    let decided = records.map(|record| record.time).max();
+    let mut pairs = own.iter().copied().zip(own.iter().copied().skip(1));
+    Ok(pairs.rfind(|(before, after)| {
+        after.revision() > before.revision()
+            && ahead(after) > ahead(before).max(0) + MIN_BUMP
+            && decided < Some(before.time())
+            && now.0.saturating_sub(after.time().0) < RETIRED_AFTER_MS
+    }))
+}
+
 /// The histories of other clusters for which `is_selected` holds, given the history of `base`.
 fn select(
     catalog: &Catalog<'_>,
@@ -125,8 +212,7 @@ impl Lineage<'_> {
     /// The history in whose favour the last recovery or rollback has given up `cluster`.
     fn recorded_successor(&self, cluster: ClusterId) -> Option<&Candidate> {
         let mut records = self.standing.records.iter();
-        let record =
-            records.rfind(|it| it.given_up.iter().any(|entry| entry.cluster == cluster))?;
+        let record = records.rfind(|it| it.gives_up_cluster(cluster))?;
         record.successor(&self.candidates.all).filter(|history| history.span.cluster != cluster)
     }
 

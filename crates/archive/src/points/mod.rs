@@ -26,6 +26,7 @@ mod resolution;
 mod resolve;
 mod selector;
 mod standing;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -34,9 +35,11 @@ pub use catalog::{Catalog, ClusterSpan};
 pub use decision::{Decision, DecisionSource, record_decision};
 pub use evidence::MemberEvidence;
 pub use forks::Fork;
+pub use lineage::UnrecordedRestore;
 pub use newest::{CurrentBackups, HistoryEnd, LiveCluster, displaced_history, other_writers};
 pub use resolution::{
     Ambiguity, AmbiguityCause, Choice, Note, Outcome, Reason, Resolution, ResolvedPoint,
 };
 pub use resolve::resolve;
 pub use selector::{Position, Selector};
+pub use succession::{ClusterEvidence, Succession, succession};

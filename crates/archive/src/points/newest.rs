@@ -2,7 +2,7 @@
 
 use super::candidates::{Candidate, Candidates};
 use super::catalog::{Catalog, ClusterSpan};
-use super::lineage::displaced_by;
+use super::lineage::{UnrecordedRestore, displaced_by, unrecorded_restore};
 use super::resolution::{Ambiguity, AmbiguityCause, Outcome};
 use super::resolve::{RETIRED_AFTER_MS, resolve};
 use super::selector::{Position, Selector};
@@ -114,7 +114,7 @@ pub struct HistoryEnd {
 }
 
 impl HistoryEnd {
-    fn new(timeline: TimelineId, span: &ClusterSpan) -> Self {
+    pub(super) fn new(timeline: TimelineId, span: &ClusterSpan) -> Self {
         Self { cluster: span.cluster, timeline, revision: span.last_revision, time: span.last_seen }
     }
 }
@@ -134,6 +134,8 @@ pub struct CurrentBackups {
     pub continued: Option<HistoryEnd>,
     /// The history that the running cluster's backups have left, unless a record has decided that.
     pub left: Option<HistoryEnd>,
+    /// Set if someone has restored the running cluster without Rekindle, and nobody has accepted that.
+    pub unrecorded_restore: Option<UnrecordedRestore>,
     /// Why a restore of `latest` would be refused.
     pub ambiguity: Option<Ambiguity>,
 }
@@ -211,6 +213,10 @@ impl CurrentBackups {
             left: proven
                 .map(end)
                 .or(fork.map(|fork| HistoryEnd::new(fork.timeline, &fork.earlier))),
+            unrecorded_restore: live
+                .map(|live| unrecorded_restore(catalog, live, now))
+                .transpose()?
+                .flatten(),
             ambiguity: match advised {
                 Some(_) => ambiguity.map(|ambiguity| ambiguity.recommending(advised)),
                 None => ambiguity,

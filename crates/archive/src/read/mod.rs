@@ -35,7 +35,7 @@ use parking_lot::Mutex;
 use rekindle_bolt::Pair;
 use rekindle_etcd::restore::{Records, RecordsFault};
 use rekindle_etcd::{Backend, RecordKey, Revision};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -346,6 +346,21 @@ pub fn objects_to_read(
     objects.sort_by(|one, other| one.name.cmp(&other.name));
     objects.dedup();
     Ok(objects)
+}
+
+/// Checks that the packs of a base backup are listed, and that the change log has its log ranges.
+///
+/// # Errors
+/// [`Error::Missing`], [`Error::LogMissing`]; [`Error::Store`] if a listing fails.
+pub fn check_stored(archive: &Archive, entry: &BaseEntry, base: &Base) -> Result<(), Error> {
+    let sources = sources(archive, entry, &ReadRange::all(base, None))?;
+    let mut packs: BTreeSet<_> =
+        sources.iter().filter(|it| it.span.is_none()).map(|it| it.name.as_str()).collect();
+    let folders: BTreeSet<_> = packs.iter().filter_map(|it| Some(it.rsplit_once('/')?.0)).collect();
+    for folder in folders {
+        archive.store().list(folder)?.iter().for_each(|it| _ = packs.remove(it.name.as_str()));
+    }
+    packs.first().map_or(Ok(()), |it| Err(Error::Missing { object: archive.store().full_name(it) }))
 }
 
 /// The objects that hold the records of these packs and log ranges, in record order.

@@ -16,9 +16,9 @@ use std::io::Write;
 ///
 /// The first line names the members that could not be queried, if there are any.
 ///
-/// Exit codes: 0 no critical problem; 10 available, but with a critical problem; 11 no member that
-/// answers has a quorum; 12 no endpoint is reachable. With --state, a cluster that was reachable in
-/// an earlier check gives 11 instead of 12.
+/// Exit codes: 0 no critical problem; 5 none was found, but a check could not finish; 10 available, but
+/// with a critical problem; 11 no member that answers has a quorum; 12 no endpoint is reachable.
+/// With --state, a cluster that was reachable in an earlier check gives 11 instead of 12.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct CheckArgs {
     #[command(flatten)]

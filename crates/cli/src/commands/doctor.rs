@@ -21,6 +21,24 @@ use rekindle_protocol::jobs::JobOutput;
 use rekindle_recovery::doctor::{AgentAlert, AgentAnswer, DoctorOptions, diagnose};
 use std::path::Path;
 
+/// The alerts whose conditions `doctor` checks itself.
+const RECHECKED: [AlertName; 14] = [
+    AlertName::ArchiveBehind,
+    AlertName::ArchiveExpires,
+    AlertName::ArchiveInCluster,
+    AlertName::AtRestKeysUnsaved,
+    AlertName::BackupLost,
+    AlertName::BroughtBack,
+    AlertName::ClusterUnwell,
+    AlertName::HostFilesIncomplete,
+    AlertName::IdentitiesOnHost,
+    AlertName::MemberUnwell,
+    AlertName::NoQuorum,
+    AlertName::NotChecked,
+    AlertName::OneDestination,
+    AlertName::RecoveryWanted,
+];
+
 /// Diagnose problems with the cluster, this host's member, certificates and backups
 ///
 /// The report starts with a verdict and the command to run, followed by the findings and their
@@ -28,10 +46,10 @@ use std::path::Path;
 /// small temporary file next to the data directory to measure disk latency, and changes nothing
 /// else. On a healthy cluster, it uses ssh to test that a recovery could reach the other members'
 /// hosts. If a distribution manages etcd and a recovery is needed, the command prints that
-/// distribution's own procedure. The findings include the alerts of this host's agent that belong to
-/// no cluster, such as a full state disk.
+/// distribution's own procedure. The report includes the open alerts of this host's agent.
 ///
-/// Exit codes: 0 no critical problem; 10 at least one critical problem.
+/// Exit codes: 0 no critical problem; 5 none was found, but a check could not finish; 10 at least one
+/// critical problem.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DoctorArgs {
     #[command(flatten)]
@@ -54,7 +72,7 @@ pub(crate) fn run(
         agent: agent.unwrap_or_default(),
         ..args.options.clone()
     };
-    let diagnosis = diagnose(context, &options, &last_verified)?;
+    let diagnosis = diagnose(context, &options, last_verified)?;
     // An invalid file stays a usage error, even if the agent's copy made a diagnosis possible.
     let validity = config.map_or(Ok(()), |path| configured::read(path).map(drop));
     output::print_verdict(&diagnosis, args.output.format(), validity.and(diagnosis.exit_status()))
@@ -98,14 +116,18 @@ fn fetch_alerts(
     context.calls()?.wait(async { Ok::<_, Failure>(alerts.await) })
 }
 
-/// Asks the agent that has the configuration file `path` for the alerts about itself.
+/// Asks the agent that has the configuration file `path` for the alerts about itself and this cluster.
 fn ask_agent(
     context: &Context,
     options: &DoctorOptions,
     path: &Path,
 ) -> Result<AgentAnswer, Failure> {
     let Ok(config) = local_agent::read_config(path) else { return Ok(AgentAnswer::NoAgent) };
+    let is_own = |alarm: &Alarm| {
+        alarm.is_about_agent() || context.cluster().is_some_and(|it| it.name == alarm.cluster)
+    };
     let describe = |alarm: Alarm| AgentAlert {
+        is_rechecked: RECHECKED.contains(&alarm.name),
         severity: match alarm.severity {
             AlertSeverity::Critical => Severity::Urgent,
             AlertSeverity::Warning => Severity::Warning,
@@ -118,7 +140,9 @@ fn ask_agent(
         },
     };
     Ok(match fetch_alerts(context, options, &config)? {
-        Some(alerts) => AgentAnswer::Alerts(alerts.into_iter().map(describe).collect()),
+        Some(alerts) => {
+            AgentAnswer::Alerts(alerts.into_iter().filter(is_own).map(describe).collect())
+        }
         None if is_agent_running(&config) => AgentAnswer::Silent,
         None => AgentAnswer::NoAgent,
     })

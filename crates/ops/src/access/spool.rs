@@ -86,7 +86,7 @@ impl Spool {
 }
 
 /// The spools of this host: the command's own first, then the default one and those of the agent.
-pub(crate) fn host_spools(context: &Context, own: Option<&Path>) -> Vec<PathBuf> {
+pub fn host_spools(context: &Context, own: Option<&Path>) -> Vec<PathBuf> {
     let own = Spool::new(context, own, "any").map(|spool| spool.directory().to_owned());
     let agents = context.host_configs().iter().filter_map(|path| configured::read(path).ok());
     let agents = agents.flat_map(|config| {

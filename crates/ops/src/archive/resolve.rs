@@ -6,13 +6,13 @@ use crate::restore::opening::{JournalUse, open_for_restore};
 use crate::runtime::context::Context;
 use crate::runtime::error::{Failure, FailureKind};
 use crate::runtime::options::{ReadKeyOptions, StorageOptions};
-use crate::runtime::time::format_time;
 use crate::source::point::{parse_source, point_text};
 use crate::source::{AuthPolicy, SourceKind, SourceOptions, resolve_point};
+use jiff::Timestamp;
 use rekindle_archive::points::{Catalog, Position, Selector};
 use rekindle_archive::{Archive, UsersSource};
 use rekindle_protocol::exit::Code;
-use serde::Serialize;
+use rekindle_protocol::restore_point::ResolvedPoint;
 
 /// The options of `rekindle archive resolve`.
 #[derive(Clone, Debug, clap::Args)]
@@ -28,17 +28,6 @@ pub struct ResolveOptions {
     /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-}
-
-/// The command's output. It never has the names of keys or users.
-#[derive(Serialize)]
-struct Resolved {
-    /// The text after the `@` that selects this data on any host.
-    point: String,
-    /// `revision` and `time` are unknown if only the private key can determine them.
-    revision: Option<i64>,
-    time: Option<String>,
-    warnings: Vec<String>,
 }
 
 /// Prints the restore point.
@@ -92,7 +81,7 @@ fn open(
     source: &str,
     options: &ResolveOptions,
     users: Option<UsersSource>,
-) -> Result<Resolved, Failure> {
+) -> Result<ResolvedPoint, Failure> {
     let access = SourceOptions {
         store: &options.store,
         spool: None,
@@ -103,10 +92,10 @@ fn open(
     let source = open_for_restore(context, source.as_ref(), None, &access, JournalUse::Omit)?;
     let SourceKind::Base(point) = &source.kind else { return Err(not_found("archive", options)) };
     let exact = point.exact_argument();
-    Ok(Resolved {
+    Ok(ResolvedPoint {
         point: exact.rsplit('@').next().unwrap_or_default().to_owned(),
         revision: Some(point.revision().get()),
-        time: Some(format_time(point.time())),
+        time: Timestamp::from_millisecond(point.time().0).ok(),
         warnings: source.omissions()?.descriptions().collect(),
     })
 }
@@ -116,7 +105,7 @@ fn resolve_without_key(
     context: &Context,
     archive: &Archive,
     selector: &Selector,
-) -> Result<Resolved, Failure> {
+) -> Result<ResolvedPoint, Failure> {
     let archive = archive.with_cached_listing()?;
     let catalog = Catalog::read(&archive)?;
     let warnings = vec![
@@ -127,7 +116,7 @@ fn resolve_without_key(
     let point = match resolve_point(context, &catalog, selector) {
         // The times of the revisions inside a segment are encrypted.
         Err(failure) if failure.kind == FailureKind::WrongKey => {
-            return Ok(Resolved {
+            return Ok(ResolvedPoint {
                 point: point_text(selector),
                 revision: None,
                 time: None,
@@ -139,10 +128,10 @@ fn resolve_without_key(
     let revision = point.revision();
     let end = catalog.log_after(&point.entry)?.newest()?.filter(|end| end.revision == revision);
     let time = end.map(|end| end.at).or(point.target.is_none().then(|| point.entry.time()));
-    Ok(Resolved {
+    Ok(ResolvedPoint {
         point: point_text(&Selector::in_base(&point.entry, Position::Revision(revision))),
         revision: Some(revision.get()),
-        time: time.map(format_time),
+        time: time.and_then(|time| Timestamp::from_millisecond(time.0).ok()),
         warnings,
     })
 }

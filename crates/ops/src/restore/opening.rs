@@ -186,6 +186,8 @@ fn compare(point: &ArchivePoint, directory: &Path, last: Revision) -> Result<Con
         return Ok(Continuation::None);
     }
     let is_latest = selector.at == Position::Latest;
+    // After a gap, the journal lacks the next revision.
+    let ended_at = journal.newest().map(|newest| newest.state_at);
     let backlog = Backlog::find(&archive, &journal, now())?.filter(|backlog| {
         (backlog.timeline(), backlog.archived()) == (point.entry.timeline(), revision)
             || is_latest && backlog.starts_timeline() && !selector.names_timeline()
@@ -203,7 +205,7 @@ fn compare(point: &ArchivePoint, directory: &Path, last: Revision) -> Result<Con
         None if is_latest
             && last > revision
             && journal.link_to(archive.id()) == ArchiveLink::default()
-            && journal.first_time_after(revision)? > Some(point.time()) =>
+            && journal.first_time_after(revision)?.or(ended_at) > Some(point.time()) =>
         {
             Continuation::Stranded
         }

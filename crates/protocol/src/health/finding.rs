@@ -56,7 +56,7 @@ macro_rules! findings {
 }
 
 findings! {
-    /// This host's agent has an alert about itself.
+    /// This host's agent has an alert.
     AgentAlert: Urgent, "Agent has an alert";
     /// The agent's user cannot use a file that the agent needs.
     AgentFiles: Urgent, "Agent cannot use its files";

@@ -101,7 +101,7 @@ impl Advisor<'_> {
             Action::RecoverDryRun => self.recover_from_backup(topic).arg("--dry-run"),
             Action::RecoverNewest => recover().arg("--allow-healthy-cluster"),
             Action::RecoverMember => recover().input(value_flag("from", input::MEMBER)),
-            Action::RecoverDiverged => recover()
+            Action::RecoverDiverged | Action::RecoverMembership => recover()
                 .input(value_flag("from", known_or(topic.subject, input::MEMBER)))
                 .arg("--allow-healthy-cluster"),
             Action::RecoverSplit => keep_side(None),
@@ -113,6 +113,9 @@ impl Advisor<'_> {
             Action::RecoverFarthest => recover()
                 .input(path_or(topic.subject, input::ARCHIVE_AT_POINT))
                 .args(["--unless-newer", "--allow-healthy-cluster"]),
+            Action::RecoverBeforeRestore => recover()
+                .input(path_or(topic.subject, input::ARCHIVE_AT_POINT))
+                .args(["--from=backup", "--allow-healthy-cluster"]),
             Action::RecoverResume => resume(),
             Action::RecoverRollback => resume().arg("--rollback"),
             Action::RecoverSaved => self.recover().arg(snapshot),

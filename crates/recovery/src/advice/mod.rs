@@ -21,6 +21,7 @@ use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::LOCAL_HOST;
+use rekindle_protocol::assessment::{Answer, Question};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::Finding as ReportedFinding;
 use rekindle_protocol::suggestion::{Argument, Suggestion};
@@ -143,6 +144,29 @@ impl Advisor<'_> {
             }
         };
         findings.iter().map(report).collect()
+    }
+
+    /// The advice for a question whose answer is unknown.
+    pub(crate) fn on_unknown(&self, question: Question, answer: &Answer) -> Advice {
+        let remedy = match (question, &answer.location) {
+            (Question::BackedUp, _) => remedy![
+                "check that the agent is running (",
+                Action::AgentStatus,
+                "), and run this command again. To back up the cluster now, run ",
+                Action::Save
+            ],
+            (_, Some(_)) => {
+                remedy![
+                    "run this command again. To diagnose the storage, run ",
+                    Action::ArchiveProbe,
+                    ". To look for corrupt data, run ",
+                    Action::ArchiveVerify
+                ]
+            }
+            (_, None) => remedy!["remove the cause, and run this command again"],
+        };
+        let topic = Topic { subject: answer.location.as_deref(), ..Topic::default() };
+        self.shortened(self.advise(&remedy, topic))
     }
 
     /// `advice` with the short form of the commands for this host.

@@ -142,6 +142,12 @@ pub(super) fn lock_process(context: &Context) -> Result<File, Failure> {
     }
 }
 
+/// Whether this host's automatic recovery process runs.
+pub(super) fn is_process_running(context: &Context) -> bool {
+    let file = state_dir(context).ok().and_then(|it| File::open(it.join(PROCESS_LOCK_FILE)).ok());
+    file.is_some_and(|file| file.try_lock_shared().is_err())
+}
+
 /// Opens the lock file that guards lifting fences and starting etcd on this host. Automatic
 /// recovery holds it for one step, and a manual command for its whole run.
 pub(super) fn open_action_lock(context: &Context) -> Result<File, Failure> {

@@ -29,7 +29,7 @@ pub(crate) use start_gate::{
     ensure_may_start, ensure_no_auto_recovery, ensure_no_prior_cluster, record_join,
     suspend_auto_recovery,
 };
-pub(crate) use status::read_status;
+pub(crate) use status::{advice_for_administrator, current_advice, read_status};
 use steps::START_TIMEOUT;
 
 use crate::member::{LocalMember, MemberOptions, data_dir, steps as member_steps};

@@ -29,6 +29,28 @@ pub(crate) fn read_status(context: &Context) -> Option<Standing> {
     Standing::parse(&text)
 }
 
+/// [`advice_for_administrator`] from this host. The status of a process that has ended is out of date.
+pub(crate) fn current_advice(context: &Context) -> Option<Advice> {
+    advice_for_administrator(&read_status(context)?)
+        .filter(|_| local_state::is_process_running(context))
+}
+
+/// The step that replaces the advice for a manual recovery, which would interfere with the agents.
+pub(crate) fn advice_for_administrator(standing: &Standing) -> Option<Advice> {
+    let mut words = standing.suggestions.iter().flat_map(|suggestion| &suggestion.argv).peekable();
+    // The agents may leave the diagnosis to `doctor`.
+    let has_repair = words.peek().is_some() && words.all(|word| *word != "doctor".into());
+    match (standing.phase, &standing.remedy) {
+        (Phase::AtWork, _) => Some(Advice::from(
+            "wait for automatic recovery, which is in progress, and run this command again",
+        )),
+        (Phase::Asks, Some(remedy)) if has_repair => {
+            Some(Advice::from(remedy).describing(standing.suggestions.clone()))
+        }
+        _ => None,
+    }
+}
+
 impl StatusPublisher {
     pub(super) fn new(context: &Context) -> Result<Self, Failure> {
         let path = local_state::state_dir(context)?.join(STATUS_FILE);

@@ -1,37 +1,36 @@
 //! Checks a cluster's health, once or repeatedly.
 
-mod contradictions;
+mod checker;
+mod last_comparison;
 mod next_step;
 mod recorded_hashes;
 
 use crate::advice::{Advisor, UnknownIdentity, finding_failure, is_available_snapshot};
-use crate::health::{
-    Finding, FindingKind, Health, HealthHistory, LastComparison, Membership, ObservedCluster,
-    Rollback, ScanPolicy, Subject, Thresholds, Verdict, defer_to, evaluate, observe_with,
-};
+use crate::health::{Finding, Health, HealthHistory, ScanPolicy, Thresholds, Verdict};
 use crate::health_report::{health_highlights, health_json, health_text, member_prefix};
 use crate::member::MemberOptions;
-use crate::remedy::{Action, Host};
-use crate::{auto_recovery, deployment, doctor};
+use crate::{assessment, auto_recovery, deployment};
+use checker::{Checked, Checker};
 use clap::Args;
 use recorded_hashes::RecordedHashes;
-use rekindle_client::Client;
 use rekindle_config::parse_duration;
-use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery;
-use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::runtime::report::{Field, Report, Tone};
 use rekindle_os::advice::Advice;
 use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_protocol::assessment::Outcome;
 use rekindle_protocol::auto_recovery::{Phase, Standing};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::HealthReport;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// Why a cluster without a finding does not count as healthy yet.
+const RECOVERING: &str = "a member failed recently and has not yet passed enough consecutive checks (--success-threshold)";
 
 /// The options of [`check`] and [`watch`].
 #[derive(Clone, Debug, Args)]
@@ -66,9 +65,12 @@ pub struct CheckOptions {
     /// Number of consecutive successful checks before a failed member counts as healthy again
     #[arg(long, value_name = "N", default_value_t = Thresholds::default().successes)]
     pub success_threshold: u32,
-    /// Do not use the comparison with the archives that --state has kept. For the agent
+    /// Use the kept comparison with the archives only if it has this value, and start none. For the agent
     #[arg(long, hide = true)]
-    pub compare_again: bool,
+    pub agent_epoch: Option<String>,
+    /// Renew the kept comparison with the archives, and record nothing else. For the agent
+    #[arg(long, hide = true, requires = "agent_epoch")]
+    pub compare_only: bool,
     /// How to reach the cluster.
     #[command(flatten)]
     pub connect: ConnectOptions,
@@ -101,6 +103,8 @@ pub struct CheckReport {
     verdict: Verdict,
     json: HealthReport,
     text: String,
+    /// The advice for the first answer that is unknown.
+    on_unknown: Option<Advice>,
 }
 
 impl Report for CheckReport {
@@ -133,46 +137,41 @@ impl Report for CheckReport {
 /// The connection settings are invalid, the state file or the archive is inaccessible, or the user
 /// interrupts.
 pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckReport, Failure> {
-    let calls = context.calls()?;
-    let client = connect(context, &options.connect)?.client;
-    let path = options.state.as_deref();
-    let mut history = path.map(read_state).transpose()?;
-    let (observed, mut health) = match path.zip(history.as_mut()) {
-        Some((path, history)) => {
-            let checked = check_again(context, options, &calls, &client, history, Some(path))?;
-            write_state(path, history)?;
-            checked
-        }
-        None => {
-            let members = discovery::cached_members(context);
-            let (observed, mut health) = check_once(context, options, &calls, &client, &members)?;
-            let found = contradictions::find(context, options, &calls, &client, &observed)?;
-            contradictions::add(&found, &mut health);
-            (observed, health)
-        }
-    };
-    let recorded =
-        options.witnesses.then(|| RecordedHashes::read(context, observed.cluster)).transpose()?;
-    if let Some(finding) = recorded.as_ref().and_then(|recorded| recorded.mismatch(&observed)) {
-        health.findings.insert(0, finding);
-        health.verdict = health.verdict.max(Verdict::Degraded);
+    let mut checker = Checker::new(context, options)?;
+    // Two processes of the agent write these files.
+    let paths = options.state.clone().map(|path| (path.with_added_extension("comparison"), path));
+    if let Some((comparison, state)) = &paths {
+        // An invalid file must not prevent the check.
+        checker.history = Some(HealthHistory::parse(&read(state)?).unwrap_or_default());
+        checker.last = serde_json::from_slice(&read(comparison)?).unwrap_or_default();
     }
-    let mut report = build_report(context, options, &client, &observed, &health, history.as_ref());
+    let (before, mut recorded) = (checker.last.clone(), None);
+    let checked = checker.run(|observed| {
+        let hashes = options.witnesses.then(|| RecordedHashes::read(context, observed.cluster));
+        recorded = hashes.transpose()?;
+        Ok(recorded.as_ref().and_then(|recorded| recorded.mismatch(observed)))
+    })?;
+    if let Some(((comparison, state), history)) = paths.zip(checker.history.as_ref()) {
+        if !options.compare_only {
+            write(&state, &history.to_bytes())?;
+        }
+        if checker.last != before {
+            write(&comparison, &serde_json::to_vec(&checker.last).unwrap_or_default())?;
+        }
+    }
+    let mut report = build_report(&checker, &checked);
     if let Some(recorded) = recorded {
-        recorded.add_to(&mut report, &observed);
+        recorded.add_to(&mut report, &checked.observed);
     }
     Ok(report)
 }
 
 /// Builds the report. With a history of checks, the report also recommends a next step.
-fn build_report(
-    context: &Context,
-    options: &CheckOptions,
-    client: &Client,
-    observed: &ObservedCluster,
-    health: &Health,
-    history: Option<&HealthHistory>,
-) -> CheckReport {
+fn build_report(checker: &Checker<'_>, checked: &Checked) -> CheckReport {
+    let Checker { context, options, client, .. } = checker;
+    let Checked { observed, assessment, .. } = checked;
+    let history = checker.history.as_ref().filter(|_| !options.compare_only);
+    let mut health = checked.health.clone();
     // A healthy cluster needs no advice, so most checks skip the discovery.
     let needs_advice = health.verdict != Verdict::Healthy || !health.findings.is_empty();
     let connect = &options.connect;
@@ -194,9 +193,20 @@ fn build_report(
         snapshot: snapshot.as_deref().filter(|file| is_available_snapshot(file)),
         moved_manifest: None,
     };
+    if !is_owned && health.verdict != Verdict::Healthy {
+        let local = assessment::related_member(context, connect, observed).1;
+        let findings = health.findings.iter_mut();
+        assessment::advise_on_hosts(context, client, observed, local.as_ref(), findings);
+    }
+    let health = &health;
     let findings = advisor.report(&health.findings, is_owned);
-    let mut text = health_text(observed, health, &findings, history);
-    let mut json = health_json(observed, health, findings, history);
+    let unanswered = assessment::unanswered_text(assessment);
+    let mut text = health_text(observed, health, &findings, history, &unanswered);
+    let mut json = HealthReport {
+        assessment: assessment.clone(),
+        is_comparison_due: checked.is_comparison_due,
+        ..health_json(observed, health, findings, history)
+    };
     if let Some(history) = history {
         let next = next_step::recommend(
             context,
@@ -216,7 +226,9 @@ fn build_report(
         text += &format_recovery_status(&standing);
         json.auto_recovery = Some(standing);
     }
-    CheckReport { verdict: health.verdict, json, text }
+    let on_unknown =
+        assessment.first(Outcome::Unknown).map(|(it, answer)| advisor.on_unknown(it, answer));
+    CheckReport { verdict: health.verdict, json, text, on_unknown }
 }
 
 /// Formats the automatic recovery status that this host's agent last published.
@@ -231,91 +243,6 @@ fn format_recovery_status(standing: &Standing) -> String {
     format!("{what}: {}\n{}", standing.what, remedy.unwrap_or_default())
 }
 
-fn check_once(
-    context: &Context,
-    options: &CheckOptions,
-    calls: &CallRunner,
-    client: &Client,
-    membership: &Membership,
-) -> Result<(ObservedCluster, Health), Failure> {
-    let observation = observe_with(client, membership, options.timeout, options.scan_policy());
-    let mut observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
-    observed.add_local_quota(context, &options.connect);
-    let mut health = evaluate(&observed);
-    if health.verdict != Verdict::Healthy {
-        let local = doctor::related_member(context, &options.connect, &observed).1;
-        let probes = doctor::check_peer_ports(client, local.as_ref(), &observed);
-        if let Some(finding) = calls.wait(async { Ok::<_, Failure>(probes.await) })? {
-            defer_to(&mut health.findings, &finding.kind);
-            health.findings.insert(0, finding);
-        }
-    }
-    Ok((observed, health))
-}
-
-/// Checks the cluster, and compares the result with `history`, which is stored at `path`.
-fn check_again(
-    context: &Context,
-    options: &CheckOptions,
-    calls: &CallRunner,
-    client: &Client,
-    history: &mut HealthHistory,
-    path: Option<&Path>,
-) -> Result<(ObservedCluster, Health), Failure> {
-    if history.membership != Membership::default()
-        && history.membership.remembered_list(client).is_none()
-    {
-        history.forget_revision();
-    }
-    let (observed, mut health) = check_once(context, options, calls, client, &history.membership)?;
-    let rollback = if observed.is_split() { None } else { history.record_revision(&observed) };
-    let subject = Subject::of(&observed, observed.is_split() || rollback.is_some());
-    let compare = || contradictions::find(context, options, calls, client, &observed);
-    let mut last = history.comparison.take();
-    last.iter_mut().filter(|_| options.compare_again).for_each(LastComparison::expire);
-    let last = LastComparison::refresh(last, subject, observed.at, compare)?;
-    match rollback {
-        Some(rollback) if rollback.is_intended(&last.result) => history.forget_revision(),
-        Some(rollback) => health.findings.insert(0, rollback_finding(rollback, path)),
-        // The member list of a cluster that has replaced the real one is not remembered.
-        None if observed.is_split() => {}
-        None => observed.remember(client, &mut history.membership),
-    }
-    contradictions::add(&last.result, &mut health);
-    history.comparison = Some(last);
-    history.record(&observed, &mut health, options.thresholds());
-    Ok((observed, health))
-}
-
-fn rollback_finding(Rollback { from, to, .. }: Rollback, state: Option<&Path>) -> Finding {
-    let kind = FindingKind::WentBack;
-    let message = format!(
-        "the cluster's revision went backwards from {from} to {to}: etcd was started on an empty \
-         or outdated data directory"
-    );
-    match state.and_then(|path| std::path::absolute(path).ok()) {
-        Some(path) => {
-            let remedy = remedy![
-                "run ",
-                Action::Doctor.on(Host::Each),
-                " on each member's host, and restore the lost data. If it was discarded on \
-                 purpose, run ",
-                Action::RemoveFile,
-                " on this host"
-            ];
-            Finding::new(kind, message, remedy).about(&path.to_string_lossy())
-        }
-        None => {
-            let remedy = remedy![
-                "run ",
-                Action::Doctor.on(Host::Each),
-                " on each member's host, and restore the lost data"
-            ];
-            Finding::new(kind, message, remedy)
-        }
-    }
-}
-
 /// Repeats the check until interrupted. Whenever the verdict, the leader or the set of findings
 /// changes, prints the time and passes the report to `on_change`.
 ///
@@ -327,14 +254,12 @@ pub fn watch(
     interval: Duration,
     mut on_change: impl FnMut(&CheckReport) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let calls = context.calls()?;
-    let client = connect(context, &options.connect)?.client;
-    let mut history = HealthHistory::default();
-    history.membership = discovery::cached_members(context);
+    let mut checker = Checker::new(context, options)?;
+    checker.history.insert(HealthHistory::default()).membership =
+        discovery::cached_members(context);
     let mut before: Option<Health> = None;
     loop {
-        let (observed, health) =
-            check_again(context, options, &calls, &client, &mut history, None)?;
+        let checked = checker.run(|_| Ok(None))?;
         let is_new = before.as_ref().is_none_or(|before| {
             let summary = |health: &Health| {
                 let identify = |finding: &Finding| (finding.kind.clone(), finding.member.clone());
@@ -344,38 +269,30 @@ pub fn watch(
                     health.findings.iter().map(identify).collect::<Vec<_>>(),
                 )
             };
-            summary(before) != summary(&health)
+            summary(before) != summary(&checked.health)
         });
         if is_new {
-            context.print(&format!("{}\n", observed.at.strftime("%Y-%m-%dT%H:%M:%SZ")))?;
-            on_change(&build_report(
-                context,
-                options,
-                &client,
-                &observed,
-                &health,
-                Some(&history),
-            ))?;
+            context.print(&format!("{}\n", checked.observed.at.strftime("%Y-%m-%dT%H:%M:%SZ")))?;
+            on_change(&build_report(&checker, &checked))?;
         }
-        before = Some(health);
-        match calls.sleep(interval) {
+        before = Some(checked.health);
+        match checker.calls.sleep(interval) {
             Err(failure) if failure.code == Code::Interrupted => return Ok(()),
             waited => waited?,
         }
     }
 }
 
-fn read_state(path: &Path) -> Result<HealthHistory, Failure> {
+/// The contents of a state file. Empty before the first check.
+fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     match std::fs::read(path) {
-        // An invalid state file must not prevent the check.
-        Ok(bytes) => Ok(HealthHistory::parse(&bytes).unwrap_or_default()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(HealthHistory::default()),
-        Err(error) => Err(Failure::io("reading", path, &error)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(|error| Failure::io("reading", path, &error)),
     }
 }
 
-fn write_state(path: &Path, history: &HealthHistory) -> Result<(), Failure> {
-    write_atomic(path, history.to_bytes(), 0o666, Durability::Cached)
+fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    write_atomic(path, bytes, 0o666, Durability::Cached)
         .map_err(|error| Failure::io("writing", path, &error))
 }
 
@@ -387,30 +304,27 @@ impl CheckReport {
     pub fn exit_status(&self) -> Result<(), Failure> {
         let code = match self.verdict {
             Verdict::Healthy => return Ok(()),
+            Verdict::Unknown => {
+                let unknown = self.json.assessment.clauses(Outcome::Unknown).join("; ");
+                let failure = Failure::new(Code::Transient, format!("unknown {unknown}"));
+                return Err(failure.remedy(self.on_unknown.clone().unwrap_or_default()));
+            }
             Verdict::Degraded => Code::Degraded,
             Verdict::NoQuorum => Code::NoQuorum,
             Verdict::Unreached => Code::Unreachable,
         };
         let Some(worst) = self.json.findings.first() else {
-            return Err(Failure::new(
-                code,
-                "a member failed recently and has not yet passed enough consecutive checks \
-             (--success-threshold)",
-            ));
+            let failed = self.json.assessment.first(Outcome::Failed);
+            return Err(Failure::new(code, failed.map_or(RECOVERING, |(_, it)| &it.detail)));
         };
         let member = member_prefix(worst);
         let failure = finding_failure(code, format!("{member}{}", worst.what), worst);
-        // While the agents act, the advice for a manual recovery would interfere with them.
-        Err(match &self.json.auto_recovery {
-            Some(Standing { phase: Phase::AtWork, .. }) => failure.remedy(
-                "wait for automatic recovery, which is in progress, and run the check again",
-            ),
-            Some(Standing { phase: Phase::Asks, remedy: Some(remedy), suggestions, .. })
-                if !suggestions.is_empty() =>
+        Err(
+            match self.json.auto_recovery.as_ref().and_then(auto_recovery::advice_for_administrator)
             {
-                failure.remedy(Advice::from(remedy).describing(suggestions.clone()))
-            }
-            _ => failure,
-        })
+                Some(step) => failure.remedy(step),
+                None => failure,
+            },
+        )
     }
 }

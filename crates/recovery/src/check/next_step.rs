@@ -146,6 +146,9 @@ fn planner_objection(
         Replacement::WouldLose { .. } => {
             recover("this host's member has writes that are not in the cluster")
         }
+        Replacement::NameIsTaken => {
+            Some(RepairDecision::Wait("another host has replaced this one"))
+        }
         Replacement::Refused | Replacement::Unknown(_) if replaces => {
             recover("this host's member cannot be replaced on its own")
         }
@@ -324,7 +327,7 @@ impl Recommendation {
                 remedy![". Run ", Action::Check.on(Host::OfMember), " on another member's host"];
             why = why.map(|why| why.then(advisor.advise(&check, Topic::default())));
         }
-        let command = step.map(|step| self.command(advisor, step));
+        let command = step.map(|step| self.command(advisor, step, health));
         let cause = health
             .findings
             .iter()
@@ -348,9 +351,14 @@ impl Recommendation {
     }
 
     /// Describes the command for `step` and the host to run it on.
-    fn command(&self, advisor: &Advisor<'_>, step: &RepairStep) -> Advice {
+    fn command(&self, advisor: &Advisor<'_>, step: &RepairStep, health: &Health) -> Advice {
         let member = step_member(step);
         let topic = Topic { member, ..Topic::default() };
+        // Nothing can run on a host that is lost.
+        let mut own = health.findings.iter().filter(|it| it.member.as_deref() == member);
+        if let Some(lost) = own.find(|it| it.remedy.actions().next() == Some(Action::ReplaceHost)) {
+            return advisor.advise(&lost.remedy, topic);
+        }
         let advice = advisor.advise(&self.remedy(step), topic);
         let host = match member {
             Some(name) if !self.is_local => format!("on the host of {}: ", escape_controls(name)),

@@ -1,4 +1,4 @@
-//! Reports the alerts that this host's agent has about itself. No other check can see their causes.
+//! Reports the open alerts of this host's agent.
 
 use super::Examination;
 use crate::health::{Finding, FindingKind, Severity};
@@ -12,11 +12,11 @@ pub enum AgentAnswer {
     NoAgent,
     /// The agent is running, but its API is disabled or does not answer.
     Silent,
-    /// The firing alerts that belong to no cluster.
+    /// The firing alerts of the cluster and of the agent itself.
     Alerts(Vec<AgentAlert>),
 }
 
-/// An alert about the agent itself.
+/// An open alert.
 #[derive(Clone, Debug)]
 pub struct AgentAlert {
     /// The severity of the alert.
@@ -25,6 +25,8 @@ pub struct AgentAlert {
     pub what: String,
     /// Advice for fixing the problem.
     pub remedy: Advice,
+    /// Whether `doctor` has just checked the same condition. The alert may then be about to end.
+    pub is_rechecked: bool,
 }
 
 impl Examination {
@@ -33,12 +35,16 @@ impl Examination {
         match answer {
             AgentAnswer::NoAgent => {}
             AgentAnswer::Silent => self.notes.push(
-                "the agent's own alerts were not checked, because its API is disabled or does not \
+                "the agent's alerts were not checked, because its API is disabled or does not \
                  answer. The agent log has them"
                     .to_owned(),
             ),
             AgentAnswer::Alerts(alerts) => {
-                for AgentAlert { severity, what, remedy } in alerts.iter().cloned() {
+                for AgentAlert { severity, what, remedy, is_rechecked } in alerts.iter().cloned() {
+                    if is_rechecked {
+                        self.notes.push(super::report::note("the agent has an open alert", &what));
+                        continue;
+                    }
                     let finding = Finding::new(FindingKind::AgentAlert, what, remedy);
                     let at = self.findings.partition_point(|other| other.severity <= severity);
                     self.findings.insert(at, Finding { severity, ..finding });

@@ -1,58 +1,19 @@
-//! Compares the running members with the newest timelines of the configured archives.
+//! Asks the archives which of the diverged members are right.
 
 use crate::archived::Histories;
-use crate::etcd_calls::{Write, relation_to_cluster};
-use crate::health::{Finding, ObservedCluster, ObservedMember, observe};
+use crate::health::{Finding, ObservedCluster, ObservedMember};
 use crate::remedy::Action;
-use rekindle_archive::points::{HistoryEnd, Position, Selector};
-use rekindle_archive::position::Relation;
+use rekindle_archive::points::{Position, Selector};
 use rekindle_archive::{Archive, BaseEntry, BaseRecords};
 use rekindle_client::{Client, EtcdFault, Keys, Member, Range};
 use rekindle_etcd::{KeyValue, RecordKey, Records};
-use rekindle_ops::runtime::calls::CallRunner;
 use rekindle_ops::runtime::context::Context;
-use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::ReadKeyOptions;
 use rekindle_ops::source::{ArchivePoint, AuthPolicy};
-use rekindle_protocol::exit::Code;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 /// Number of keys of each timeline that the members are asked for.
 const SAMPLE_KEYS_MAX: usize = 200;
-
-/// The connection to the running cluster.
-#[derive(Clone, Copy)]
-pub(super) struct RunningCluster<'a> {
-    pub calls: &'a CallRunner,
-    pub client: &'a Client,
-    pub timeout: Duration,
-}
-
-impl RunningCluster<'_> {
-    /// The highest revision that a member reports.
-    pub(super) fn revision(self) -> Option<i64> {
-        self.wait(observe(self.client, self.timeout))?.revision()
-    }
-
-    /// Whether the cluster is proven to have other writes than the history of `archive` that ends at `end`.
-    pub(super) fn has_left(self, archive: &Archive, end: HistoryEnd) -> Result<bool, Failure> {
-        let writes = Write::last_in(archive, end)?;
-        if writes.is_empty() {
-            return Ok(false);
-        }
-        let compared = relation_to_cluster(self.client, end.revision.get(), &writes);
-        let relation = self.calls.wait(async {
-            let in_time = tokio::time::timeout(self.timeout, compared).await;
-            Ok::<_, Failure>(in_time.map_err(|_| Failure::new(Code::Transient, "timed out"))??)
-        })?;
-        Ok(matches!(relation, Relation::Forked { .. }))
-    }
-
-    fn wait<T>(self, call: impl Future<Output = T>) -> Option<T> {
-        self.calls.wait(async { Ok::<_, Failure>(call.await) }).ok()
-    }
-}
 
 impl Histories {
     /// The oldest keys of each timeline.
@@ -77,7 +38,7 @@ impl Histories {
             }
             Some(sample)
         };
-        KeySample(self.0.iter().filter_map(read).flatten().collect())
+        KeySample(self.bases.iter().filter_map(read).flatten().collect())
     }
 }
 

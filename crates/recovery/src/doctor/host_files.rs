@@ -11,6 +11,7 @@ use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::backup::host_files::{check_configured, gap_advice, local_hostname};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::options::ReadKeyOptions;
+use rekindle_protocol::assessment::{Answer, Question};
 use rekindle_protocol::protection::CheckResult;
 use std::path::PathBuf;
 
@@ -19,7 +20,7 @@ impl Examination {
     pub(super) fn check_reset(
         &mut self,
         context: &Context,
-        keys: &ReadKeyOptions,
+        histories: &Histories,
         observed: &ObservedCluster,
     ) {
         let Some(cluster) = context.cluster().filter(|it| it.names_local_etcd()) else { return };
@@ -36,7 +37,7 @@ impl Examination {
             hosts.contains_key(&name).then_some((&archive.place, name, hosts.len()))
         });
         let Some((place, name, hosts)) = saved else { return };
-        let members = Histories::read(context, keys).members().next().map(|(_, all)| all.len());
+        let members = histories.members.first().map(|(_, all)| all.len());
         let remedy = if members.unwrap_or(hosts) == 1 {
             remedy!["to restore this host's files and the cluster's data, run ", Action::Rebuild]
         } else {
@@ -81,7 +82,12 @@ impl Examination {
                     }
                     check.unread.map_or(check.not_checked, |why| vec![why])
                 }
-                Err(failure) => vec![failure.message],
+                Err(failure) => {
+                    let why =
+                        format!("cannot check the host files in {place}: {}", failure.message);
+                    self.unanswered.push((Question::Readable, Answer::unknown(why).about(place)));
+                    Vec::new()
+                }
             };
             let consequence = format!("the host files in {place} were not fully checked");
             self.notes.extend(reasons.iter().map(|why| note(&consequence, why)));

@@ -1,24 +1,23 @@
 //! Diagnoses the cluster, this host's member and the backups.
 
 mod agent_alerts;
-mod answering;
 mod backups;
 pub(crate) mod checks;
-mod contradictions;
 mod full_database;
 mod histories;
 mod host_files;
 mod local_member;
 mod other_hosts;
-mod peer_ports;
 mod rebuild;
 mod report;
-mod second_cluster;
 mod stopped_member;
-mod succession;
 
 use crate::advice::{Advisor, Topic, UnknownIdentity, is_available_snapshot};
-use crate::archived::Histories;
+pub use crate::assessment::LastVerified;
+use crate::assessment::{
+    self, ArchiveReader, ComparedAnswers, Comparison, Depth, check_peer_ports,
+};
+use crate::auto_recovery;
 use crate::deployment::{named_endpoints, owner, related_etcd};
 use crate::engine::{RealWorld, Replacement, with_other_members};
 use crate::health::{
@@ -31,11 +30,7 @@ use crate::runbook::default_procedure_values;
 pub use agent_alerts::{AgentAlert, AgentAnswer};
 use checks::{Verdict, check_fragmentation, check_key_pair, check_stray_manifests, conclude};
 use clap::Args;
-pub(crate) use contradictions::{find_contradictions, related_member};
-use histories::RunningCluster;
 use jiff::Timestamp;
-pub(crate) use peer_ports::check_peer_ports;
-use rekindle_archive::Store;
 use rekindle_client::Client;
 use rekindle_config::parse_duration;
 use rekindle_ops::access::cluster::connect;
@@ -50,10 +45,10 @@ use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls;
+use rekindle_protocol::assessment::{Answer, Outcome, Question};
+use rekindle_protocol::exit::Code;
 use rekindle_protocol::protection::Protection;
 pub use report::Diagnosis;
-use second_cluster::SecondCluster;
-use std::cell::LazyCell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -94,10 +89,6 @@ pub struct DoctorOptions {
     pub agent: AgentAnswer,
 }
 
-/// Returns when the archive in a store was last verified for the named cluster. The caller supplies
-/// it, because the job records belong to the agent.
-pub type LastVerified<'a> = &'a dyn Fn(&Store, &str) -> Option<Timestamp>;
-
 /// What the checks have found, before the remedies are completed.
 #[derive(Debug, Default)]
 struct Examination {
@@ -114,7 +105,9 @@ struct Examination {
     moved_manifest: Option<PathBuf>,
     /// What was not checked, and why.
     notes: Vec<String>,
-    /// See [`backups::BackupReport::locked`].
+    /// The parts of questions that an error has left unanswered.
+    unanswered: Vec<(Question, Answer)>,
+    /// The archives for which this host has no private key. That is no problem, but advice must know it.
     locked: Vec<Finding>,
     /// What could be restored from the archives.
     protection: Option<Protection>,
@@ -127,7 +120,7 @@ struct Examination {
 pub fn diagnose(
     context: &Context,
     options: &DoctorOptions,
-    last_verified: LastVerified<'_>,
+    last_verified: LastVerified,
 ) -> Result<Diagnosis, Failure> {
     let calls = context.calls()?;
     let now = Timestamp::now();
@@ -151,42 +144,26 @@ pub fn diagnose(
             client = Ok(found);
         }
     }
-    let mut second = None;
-    if let Ok(client) = &client {
-        second =
-            examination.compare_members(context, &calls, client, &options.keys, &mut observed)?;
-        examination.explain_nospace(context, client, &observed);
-    }
-    let timeout = options.timeout;
-    let running =
-        client.as_ref().ok().map(|client| RunningCluster { calls: &calls, client, timeout });
+    let client = client.as_ref().ok();
+    let compared =
+        examination.compare(context, &calls, client, options, last_verified, &mut observed)?;
+    client.inspect(|client| examination.explain_nospace(context, client, &observed));
+    examination.check_backup_setup(context, &compared.archives);
+    examination.protection = compared.protection;
     let findings = &mut examination.findings;
-    let backups = backups::check_backups(
-        &backups::with_evidence(context, examination.local.as_ref(), &observed),
-        &observed,
-        now,
-        &options.keys,
-        last_verified,
-        running,
-    );
-    findings.extend(backups.findings);
-    examination.notes.extend(backups.notes);
-    examination.locked = backups.locked;
-    examination.protection = backups.protection;
     if let Some(((file, saved), revision)) = options.last_snapshot.as_ref().zip(observed.revision())
     {
-        findings.extend(checks::check_snapshot(file, *saved, revision));
+        findings.extend(assessment::check_snapshot(file, *saved, revision));
     }
     if options.last_snapshot.is_none() {
-        findings.extend(checks::check_without_snapshot(context.cluster()));
+        findings.extend(assessment::check_without_snapshot(context.cluster()));
     }
-    contradictions::add_second_cluster(findings, second, &mut observed);
     let procedure = owner(context, &options.connect, examination.etcd.as_ref());
     if procedure.is_none() {
         findings.extend(other_hosts::check_other_hosts(context, options, &observed));
     }
     examination.check_host_files(context, &options.keys);
-    examination.check_reset(context, &options.keys, &observed);
+    examination.check_reset(context, &compared.histories, &observed);
     examination.check_rebuild(&observed);
     let findings = &mut examination.findings;
     // Corrupt data is the cause of the other findings.
@@ -194,7 +171,7 @@ pub fn diagnose(
     examination.check_agent_files(context);
     examination.add_agent_alerts(&options.agent);
     examination.note_accepted_warnings(context);
-    Ok(examination.advise(context, options, &observed, procedure))
+    Ok(examination.advise(context, options, client, &observed, compared.answers, procedure))
 }
 
 /// The manifest that an administrator has moved aside to stop etcd, if it describes the cluster.
@@ -252,10 +229,6 @@ fn connection_finding(what: String) -> Finding {
     Finding::new(FindingKind::Connection, what, remedy)
 }
 
-fn not_checked_note(failure: &Failure) -> String {
-    failure_note("this host's member was not checked", failure)
-}
-
 fn failure_note(consequence: &str, failure: &Failure) -> String {
     let remedy = failure.remedy.as_ref().map(|remedy| format!("\n   what to do: {remedy}"));
     report::note(consequence, &failure.message) + &remedy.unwrap_or_default()
@@ -282,7 +255,7 @@ impl Examination {
             }
             Err(_) if is_described => {}
             Err(failure) => {
-                self.notes.push(not_checked_note(&failure));
+                self.leave_member_unchecked(&failure);
                 return Ok(());
             }
         }
@@ -301,7 +274,7 @@ impl Examination {
             ));
             return Ok(());
         }
-        if let Some(finding) = etcd.and_then(|it| contradictions::check_persistence(it, observed)) {
+        if let Some(finding) = etcd.and_then(|it| assessment::check_persistence(it, observed)) {
             // The directories on the host say nothing about that data.
             self.findings.push(finding);
             return Ok(());
@@ -341,7 +314,7 @@ impl Examination {
         };
         match checked.and_then(check) {
             Ok(findings) => self.findings.extend(findings),
-            Err(failure) => self.notes.push(not_checked_note(&failure)),
+            Err(failure) => self.leave_member_unchecked(&failure),
         }
         self.local = local.ok();
         if let Some(local) = &self.local {
@@ -350,41 +323,50 @@ impl Examination {
         Ok(())
     }
 
-    /// Probes the peer ports, asks the archives which of the diverged members are right, and looks
-    /// for a second cluster.
-    fn compare_members(
+    fn leave_member_unchecked(&mut self, failure: &Failure) {
+        self.notes.push(failure_note("this host's member was not checked", failure));
+        // Settings that hide the member, as a distribution's start script does, never allow the check.
+        if !matches!(failure.code, Code::Usage | Code::Refused) {
+            let why = format!("cannot check this host's member: {}", failure.message);
+            self.unanswered.push((Question::Members, Answer::unknown(why)));
+        }
+    }
+
+    /// Probes the peer ports, compares the cluster with its archives, and asks those which of the
+    /// diverged members are right.
+    fn compare(
         &mut self,
         context: &Context,
         calls: &CallRunner,
-        client: &Client,
-        keys: &ReadKeyOptions,
+        client: Option<&Client>,
+        options: &DoctorOptions,
+        last_verified: LastVerified,
         observed: &mut ObservedCluster,
-    ) -> Result<Option<SecondCluster>, Failure> {
-        let local =
-            self.local.clone().map(|it| contradictions::with_settings(it, self.etcd.as_ref()));
-        let local = local.as_ref();
-        let probes = check_peer_ports(client, local, observed);
-        if let Some(finding) = calls.wait(async { Ok::<_, Failure>(probes.await) })? {
-            defer_to(&mut self.findings, &finding.kind);
-            self.findings.insert(0, finding);
+    ) -> Result<Comparison, Failure> {
+        let local = self.local.clone().map(|it| assessment::with_settings(it, self.etcd.as_ref()));
+        let (local, keys) = (local.as_ref(), &options.keys);
+        if let Some(client) = client {
+            let probes = check_peer_ports(client, local, observed);
+            if let Some(finding) = calls.wait(async { Ok::<_, Failure>(probes.await) })? {
+                defer_to(&mut self.findings, &finding.kind);
+                self.findings.insert(0, finding);
+            }
         }
-        let histories = LazyCell::new(|| Histories::read(context, keys));
+        let depth = Depth::Diagnosis(last_verified);
+        let reader = ArchiveReader::new(context, depth, keys, local, observed, options.timeout);
+        let compared =
+            assessment::compare(&reader, calls, client, local, observed, &mut self.findings)?;
         let diverged = self.findings.iter_mut().find(|it| it.kind == FindingKind::Diverged);
-        if let Some(finding) = diverged.filter(|_| observed.revision().is_some()) {
-            let sample = histories.sample_keys(context, keys);
+        if let Some((finding, client)) =
+            diverged.zip(client).filter(|_| observed.revision().is_some())
+        {
+            let sample = compared.histories.sample_keys(context, keys);
             calls.wait(async {
                 sample.settle(client, observed, finding).await;
                 Ok::<_, Failure>(())
             })?;
         }
-        second_cluster::check_second_cluster(
-            context,
-            calls,
-            client,
-            local,
-            || &*histories,
-            observed,
-        )
+        Ok(compared)
     }
 
     /// Whether the member's data proves that its cluster has no other member.
@@ -401,13 +383,27 @@ impl Examination {
         mut self,
         context: &Context,
         options: &DoctorOptions,
+        client: Option<&Client>,
         observed: &ObservedCluster,
+        compared: ComparedAnswers,
         procedure: Option<&Procedure>,
     ) -> Diagnosis {
         let is_only_member = observed.is_unreachable() && self.is_only_member();
-        let Verdict { summary, mut cause } = conclude(&mut self.findings, observed, is_only_member);
-        if procedure.is_none() {
-            self.offer_new_hosts(cause.as_mut(), context, observed);
+        let mut assessment = assessment::assess(observed, compared, &self.findings);
+        self.unanswered.drain(..).for_each(|(question, answer)| assessment.add(question, answer));
+        let unknown = assessment.first(Outcome::Unknown);
+        let Verdict { summary, mut cause } =
+            conclude(&mut self.findings, observed, is_only_member, unknown.map(|(it, _)| it));
+        if let Some(client) = client.filter(|_| procedure.is_none()) {
+            let findings = self.findings.iter_mut().chain(&mut cause);
+            assessment::advise_on_hosts(context, client, observed, self.local.as_ref(), findings);
+        }
+        if let Some(step) = auto_recovery::current_advice(context) {
+            for finding in self.findings.iter_mut().chain(&mut cause) {
+                if finding.remedy.actions().any(Action::changes_members) {
+                    finding.remedy = step.clone().into();
+                }
+            }
         }
         let problems = self.findings.len();
         self.findings.append(&mut self.locked);
@@ -439,10 +435,13 @@ impl Examination {
         let locked = findings.split_off(problems.min(findings.len()));
         let notes = locked.iter().map(|it| format!("{}. To check them, {}", it.what, it.remedy));
         self.notes.extend(notes);
+        let for_unknown = || unknown.map(|(question, answer)| advisor.on_unknown(question, answer));
         Diagnosis {
             verdict: summary,
             protection: self.protection,
-            next_step: cause.map(|cause| self.next_step(&advisor, &cause, is_owned)),
+            is_critical: cause.is_some(),
+            next_step: cause.map(|it| self.next_step(&advisor, &it, is_owned)).or_else(for_unknown),
+            assessment,
             findings,
             procedure: procedure.map(|procedure| self.procedure_text(&advisor, procedure)),
             etcd: self.etcd,

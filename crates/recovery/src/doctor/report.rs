@@ -1,5 +1,6 @@
 //! The result of a diagnosis, as text and as JSON.
 
+use crate::assessment::unanswered_text;
 use crate::health::Severity;
 use crate::health_report::{finding_highlights, findings_text};
 use rekindle_ops::local_etcd::LocalEtcd;
@@ -7,6 +8,7 @@ use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::report::{Field, Report, Tone};
 use rekindle_os::advice::Advice;
 use rekindle_os::text::{escape_controls, join_lines};
+use rekindle_protocol::assessment::Assessment;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::Finding;
 use rekindle_protocol::protection::Protection;
@@ -18,10 +20,14 @@ use serde::Serialize;
 pub struct Diagnosis {
     /// The state of the cluster, in one line.
     pub(super) verdict: String,
+    /// The answers from which the verdict follows.
+    pub(super) assessment: Assessment,
     /// What could be restored from the configured archives.
     pub(super) protection: Option<Protection>,
-    /// What to do first. `None` if no finding is critical.
+    /// What to do first. `None` if no finding is critical, and no answer is unknown.
     pub(super) next_step: Option<Advice>,
+    /// Whether that step is for a critical problem.
+    pub(super) is_critical: bool,
     /// The problems, most severe first.
     pub(super) findings: Vec<Finding>,
     /// This host's etcd, if it belongs to the cluster.
@@ -36,6 +42,7 @@ pub struct Diagnosis {
 #[serde(rename_all = "camelCase")]
 struct DiagnosisJson<'a> {
     verdict: &'a str,
+    assessment: &'a Assessment,
     protection: Option<Protection>,
     remedy: Option<String>,
     suggestions: Vec<&'a Suggestion>,
@@ -52,6 +59,7 @@ impl Report for Diagnosis {
     fn json(&self) -> impl Serialize {
         DiagnosisJson {
             verdict: &self.verdict,
+            assessment: &self.assessment,
             protection: self.protection,
             remedy: self.next_step.as_ref().map(Advice::to_string),
             suggestions: self.next_step.iter().flat_map(Advice::suggestions).collect(),
@@ -70,6 +78,7 @@ impl Report for Diagnosis {
         lead.extend(self.protection.map(|it| format!("Backups: {}.\n", it.summary())));
         let title = |Finding { name, .. }: &Finding| format!("{} ({name}): ", name.title());
         let mut details = findings_text(&self.findings, title, next_step.as_deref());
+        details += &unanswered_text(&self.assessment);
         details.extend(self.notes.iter().map(|note| format!("note: {note}\n")));
         let etcd = self.etcd.as_ref().map(|etcd| format!("{}\n", etcd.summary().trim_end()));
         let sections = [lead, details].into_iter().chain(etcd).chain(self.procedure.clone());
@@ -84,6 +93,7 @@ impl Report for Diagnosis {
         let mut highlights = finding_highlights();
         highlights.push(("Healthy".to_owned(), Tone::Good));
         highlights.push(("Partly checked".to_owned(), Tone::Warning));
+        highlights.push(("Unknown".to_owned(), Tone::Warning));
         highlights.push(("Critical".to_owned(), Tone::Bad));
         highlights
     }
@@ -97,12 +107,13 @@ impl Diagnosis {
     /// Maps the findings to the command's exit code.
     ///
     /// # Errors
-    /// The verdict, if a finding is critical.
+    /// The verdict, if a finding is critical or an answer is unknown.
     pub fn exit_status(&self) -> Result<(), Failure> {
         let Some(step) = &self.next_step else { return Ok(()) };
         // The commands are complete, so they must not inherit this command's flags.
         let remedy = Advice::from(step.to_string()).describing(step.suggestions().cloned());
-        Err(Failure::new(Code::Degraded, &self.verdict).remedy(remedy))
+        let code = if self.is_critical { Code::Degraded } else { Code::Transient };
+        Err(Failure::new(code, &self.verdict).remedy(remedy))
     }
 }
 

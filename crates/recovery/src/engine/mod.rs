@@ -87,6 +87,8 @@ pub(crate) enum Replacement {
     Possible,
     /// The member has writes that the cluster lacks, as `why` says.
     WouldLose { why: String, has_other_history: bool },
+    /// Another host has taken the place of this one.
+    NameIsTaken,
     /// The member's data could not be compared with the cluster, for this reason.
     Unknown(String),
     /// `replace` would refuse for another reason.
@@ -101,7 +103,7 @@ fn run(world: &dyn World, ui: &Context, mut goal: Goal) -> Result<RecoveryReport
 }
 
 /// Plans the replacement of this host's member in `cluster`, and changes nothing. The host's settings and
-/// permissions are left out, because `doctor` has findings of its own for them.
+/// permissions and the archives are left out, because they have findings of their own.
 fn preview_replacement(
     world: &dyn World,
     ui: &Context,
@@ -110,6 +112,7 @@ fn preview_replacement(
 ) -> Replacement {
     let planned = Survey::of_this_host(world, goal, cluster).and_then(|mut survey| {
         survey.assume_hosts_are_fit();
+        survey.assume_archives_agree();
         Ok((decide(world, ui, &mut survey, goal)?, survey))
     });
     let (objections, survey) = match planned {
@@ -119,6 +122,7 @@ fn preview_replacement(
     };
     for Objection { reason, failure, .. } in &objections {
         let has_other_history = match reason {
+            Reason::NameIsTaken => return Replacement::NameIsTaken,
             Reason::MemberIsAhead => false,
             Reason::MemberHasOtherWrites | Reason::SetAsideDataIsAhead => true,
             _ => continue,
@@ -144,6 +148,20 @@ fn ensure_can_replace(
     planned
         .map(drop)
         .map_err(|refusal| refusal.into_failure(|remedy| world.advise(remedy, cluster)))
+}
+
+/// Whether `replace --host` has a plan for `member`. Like [`preview_replacement`], it leaves out the archives.
+fn can_replace_host(
+    world: &dyn World,
+    ui: &Context,
+    goal: &Goal,
+    cluster: ClusterView,
+    member: Voter,
+) -> bool {
+    let mut survey = Survey::of_cluster(world, cluster);
+    survey.add_future_host(member);
+    survey.assume_archives_agree();
+    matches!(decide(world, ui, &mut survey, goal), Ok(Ok(_)))
 }
 
 /// Runs the planner, and adds to the survey each fact that it asks for.

@@ -144,8 +144,31 @@ pub(crate) async fn relation_to_cluster(
     }
 }
 
+/// Whether the cluster no longer has `revision`.
+pub(crate) async fn is_compacted(client: &Client, revision: i64) -> Result<bool, Error> {
+    match client.range(Range::new(Keys::one(vec![0])).at_revision(revision)).await {
+        Err(error) if error.etcd_fault() == Some(EtcdFault::PermissionDenied) => Ok(true),
+        Err(error) if error.etcd_fault() == Some(EtcdFault::Compacted) => Ok(true),
+        found => found.map(|_| false),
+    }
+}
+
+/// Whether the cluster proves that it has the last put of `writes`, and contradicts no later deletion.
+pub(crate) async fn has_last(client: &Client, writes: &[Write]) -> Result<bool, Error> {
+    let mut deleted = Vec::new();
+    for write in writes.iter().rev() {
+        match write.state_in(client).await? {
+            WriteState::Absent if write.created == 0 => deleted.push(&write.key),
+            WriteState::Absent if deleted.contains(&&write.key) => {}
+            WriteState::Overwritten => return Ok(write.created == write.revision),
+            state => return Ok(state == WriteState::Present),
+        }
+    }
+    Ok(false)
+}
+
 /// Whether the cluster contradicts one of `writes`, or has no trace of any. The last one proves all others.
-pub(super) async fn lacks(client: &Client, writes: &[Write]) -> Result<bool, Error> {
+pub(crate) async fn lacks(client: &Client, writes: &[Write]) -> Result<bool, Error> {
     let mut has_trace = writes.is_empty();
     for write in writes.iter().rev() {
         match write.state_in(client).await? {

@@ -8,7 +8,7 @@ mod view;
 use crate::acceptance::{accept, hashes_agree};
 pub(crate) use crate::health::Proof;
 use crate::health::observe;
-pub(crate) use history::{Write, relation_to_cluster};
+pub(crate) use history::{Write, has_last, is_compacted, relation_to_cluster};
 use rekindle_archive::position::Relation;
 use rekindle_client::{Client, EtcdFault};
 use rekindle_ops::runtime::calls::CallRunner;

@@ -3,7 +3,6 @@
 
 use super::finding::Finding;
 use super::judge::{Health, Verdict};
-use super::last_comparison::{Contradictions, LastComparison};
 use super::observe::ObservedCluster;
 use crate::remedy::{check_silent_members, regain_quorum};
 use jiff::{SignedDuration, Timestamp};
@@ -78,9 +77,6 @@ pub(crate) struct HealthHistory {
     /// The cluster's ID, if it showed a restore at `revision`. That restore explains no later loss.
     #[serde(default, rename = "restoredCluster", skip_serializing_if = "Option::is_none")]
     restored_cluster: Option<u64>,
-    /// The last comparison with the archives and the settings. Earlier versions ignore it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub comparison: Option<LastComparison>,
 }
 
 /// A cluster that has lost revisions, and that was not restored from a backup.
@@ -93,16 +89,7 @@ pub(crate) struct Rollback {
     /// When the loss was first seen.
     pub since: Timestamp,
     /// The restored cluster that had the revision `from`, if another cluster answers now.
-    predecessor: Option<u64>,
-}
-
-impl Rollback {
-    /// Whether an administrator has kept the present data, or has rolled back the recovery whose bumped
-    /// revision was recorded.
-    pub(crate) fn is_intended(&self, found: &Contradictions) -> bool {
-        found.kept_at >= Some(self.since)
-            || self.predecessor.is_some_and(|id| found.rolled_back.contains(&id))
-    }
+    pub predecessor: Option<u64>,
 }
 
 impl Default for HealthHistory {
@@ -117,7 +104,6 @@ impl Default for HealthHistory {
             revision: None,
             rolled_back_since: None,
             restored_cluster: None,
-            comparison: None,
         }
     }
 }
@@ -303,7 +289,7 @@ mod tests {
             history.record(&observed, &mut health, Thresholds { failures: 3, successes: 2 });
             believed.push(match health.verdict {
                 Verdict::Healthy => '.',
-                Verdict::Degraded => 'x',
+                Verdict::Unknown | Verdict::Degraded => 'x',
                 Verdict::NoQuorum | Verdict::Unreached => '-',
             });
         }

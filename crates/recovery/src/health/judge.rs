@@ -39,6 +39,8 @@ const SLOW_READ_THRESHOLD: std::time::Duration = std::time::Duration::from_secs(
 pub enum Verdict {
     /// All members that could be asked are available, and no finding is critical.
     Healthy,
+    /// No finding is critical, but a question has no answer.
+    Unknown,
     /// The cluster is available, but has a critical finding.
     Degraded,
     /// No member serves linearizable reads.

@@ -4,17 +4,18 @@ use super::attribute::is_host_local;
 use super::finding::Finding;
 use super::observe::{ObservedCluster, ObservedMember};
 use crate::plan::members::share_url;
-use crate::remedy::Action;
+use crate::remedy::{Action, renew_member_list};
 use rekindle_os::url::host_of;
 use rekindle_protocol::health::FindingKind;
 
 /// Reports each member whose entry contradicts that of another.
 pub(super) fn find_conflicts(observed: &ObservedCluster) -> Vec<Finding> {
     let listed = observed.members.iter().filter(|it| observed.cluster.is_some() && it.is_listed());
+    let source = listed.clone().find(|it| it.is_serving()).map(ObservedMember::label);
     let conflict = |member: &ObservedMember| {
         let mut others = listed.clone().filter(|other| other.id != member.id);
         let finding = others.find_map(|other| conflict(member, other))?;
-        Some(Finding { member: Some(member.label()), ..finding })
+        Some(Finding { member: Some(member.label()), subject: source.clone(), ..finding })
     };
     listed.clone().filter_map(conflict).collect()
 }
@@ -38,11 +39,7 @@ fn conflict<'a>(member: &'a ObservedMember, other: &'a ObservedMember) -> Option
     } else if share_url(&member.peer_urls, &other.peer_urls) && id > other_id {
         (
             format!("members {id:x} and {other_id:x} have the same peer URL, {urls}"),
-            remedy![
-                "find the member that does not run with ",
-                Action::Check,
-                ", and remove its ID with `etcdctl member remove`"
-            ],
+            renew_member_list(),
         )
     } else if member.name == other.name
         && member.is_serving()

@@ -7,7 +7,6 @@ mod finding;
 mod hashes;
 mod history;
 mod judge;
-mod last_comparison;
 mod member_list;
 mod membership;
 pub mod observe;
@@ -26,7 +25,6 @@ pub use history::Thresholds;
 pub(crate) use history::{DebouncedState, HealthHistory, Rollback};
 pub use judge::{Health, Verdict};
 pub(crate) use judge::{evaluate, inconsistency_remedy, split_finding};
-pub(crate) use last_comparison::{Contradictions, LastComparison, Subject};
 pub(crate) use member_list::is_only_local;
 #[cfg(test)]
 pub(crate) use observe::EndpointProbe;

@@ -43,7 +43,7 @@ impl ObservedCluster {
 
 impl ObservedMember {
     /// The error of a member that is running, but that this client lacks the TLS files to ask.
-    pub(super) fn credentials_error(&self) -> Option<&String> {
+    pub(crate) fn credentials_error(&self) -> Option<&String> {
         let probe = self.probes.iter().find(|probe| probe.lacks_credentials)?;
         probe.read.as_ref().err().filter(|_| !self.has_responded())
     }

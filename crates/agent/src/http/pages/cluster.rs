@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use maud::{Markup, html};
 use rekindle_config::Role;
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::assessment::Outcome as Answered;
 use rekindle_protocol::protection::{CheckResult, Protection, Restorable};
 use std::sync::Arc;
 
@@ -56,10 +57,14 @@ fn verdict(view: &ClusterView, rendered_at: Timestamp) -> Markup {
     html! {
         section .verdict .(status_class(view.standing)) {
             h1 { (view.verdict) }
-            @if view.protection.state <= Restorable::Unknown {
+            @if view.protection.state == Restorable::Nothing {
                 @for it in &view.destinations { @if let Some(why) = &it.failure {
                     p { code { (it.place) } ": " (why) }
                 } }
+            }
+            @for clause in view.assessment.clauses(Answered::Unknown) { p { "Unknown " (clause) } }
+            @for clause in view.assessment.clauses(Answered::NotApplicable) {
+                p .quiet { "Not asked " (clause) }
             }
             // Without a restore point, past verifications and restore times are irrelevant.
             @if view.newest.is_some() {

@@ -8,7 +8,7 @@ use super::candidates::candidate_links;
 use super::parts::{absolute_time, advice, age, capitalize, command, table, warning_list};
 use super::{Page, Part};
 use crate::http::activity::{self, ActivityView};
-use crate::http::browse::{AT, FROM, PointFields, ResolvedPoint};
+use crate::http::browse::{AT, FROM, PointFields};
 use crate::http::request::ApiRequest;
 use crate::http::response::{Fault, Reply};
 use crate::http::restore_commands::Command;
@@ -23,6 +23,7 @@ use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, html};
 use rekindle_config::Archive;
 use rekindle_os::text::count;
+use rekindle_protocol::restore_point::ResolvedPoint;
 use std::collections::BTreeMap;
 
 /// Horizontal resolution of the time axis, in SVG units.

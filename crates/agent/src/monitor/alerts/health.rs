@@ -6,6 +6,7 @@ use crate::state::ClusterState;
 use crate::state::alert::{AlertName, Severity};
 use crate::state::cause::{Automation, Cause, Component};
 use crate::state::health::Health;
+use rekindle_protocol::assessment::Outcome;
 use rekindle_protocol::auto_recovery::{Phase, Standing};
 use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::failure_kind::FailureKind;
@@ -53,6 +54,18 @@ impl AlertEvaluator<'_> {
             let remedy = &format!("run `{}` for details", self.command("check"));
             self.raise(AlertName::NotChecked, "", &summary, remedy, *since).cause =
                 Cause::of_kind(health.failure_kind, "");
+        } else if let Some(since) = health.unknown_since
+            && self.elapsed_since(since) >= self.config.alarms.behind.0
+        {
+            let answers = &health.report.assessment;
+            let summary = format!("unknown {}", answers.clauses(Outcome::Unknown).join("; "));
+            let remedy = &format!("run `{}` for details", self.command("doctor"));
+            let place = answers.first(Outcome::Unknown).and_then(|(_, it)| it.location.as_ref());
+            let mut problems = health.problems.values().filter(|problem| problem.is_confirmed);
+            self.raise(AlertName::NotChecked, "", &summary, remedy, since).cause = match place {
+                Some(place) => Some(state.with_outage(Cause::storage(place, FailureKind::Unknown))),
+                None => problems.find_map(|problem| Cause::of_finding(&problem.finding.name)),
+            };
         }
     }
 

@@ -26,6 +26,7 @@ use crate::state::{AgentState, ClusterState, SharedState};
 use jiff::{SignedDuration, Timestamp};
 use outbox::{AlertId, Attempt};
 use rekindle_config::{Config, Secret, Webhook, WebhookFormat};
+use rekindle_protocol::assessment::Outcome;
 use saved::{OpenAlerts, SavedAlerts};
 use sender::{HeartbeatSender, WebhookSender};
 use std::io;
@@ -247,7 +248,7 @@ impl Notifier {
         let interval = signed(heartbeat.config.every.0);
         if found.iter().all(|alarm| alarm.severity != Severity::Critical)
             && self.last_heartbeat.is_none_or(|at| at > now || now.duration_since(at) >= interval)
-            && agent.clusters.values().all(|state| is_protected(state, agent, now))
+            && agent.clusters.values().all(|state| has_passed(state, agent, now))
             && heartbeat.requests.try_send(()).is_ok()
         {
             self.last_heartbeat = Some(now);
@@ -255,10 +256,8 @@ impl Notifier {
     }
 }
 
-/// A cluster without a destination is only monitored.
-fn is_protected(state: &ClusterState, agent: &AgentState, now: Timestamp) -> bool {
-    let Backups { protection, destinations } = Backups::of(state, agent, now);
-    protection.is_protected || destinations.is_empty()
+fn has_passed(state: &ClusterState, agent: &AgentState, now: Timestamp) -> bool {
+    Backups::of(state, agent, now).assessment.verdict() == Outcome::Passed
 }
 
 /// Whether receivers of this format keep a list of open alerts, rather than only show messages.

@@ -176,6 +176,7 @@ heartbeat: {{url: 'http://127.0.0.1:1'}}
 clusters:
 - name: prod
   endpoints: ['127.0.0.1:1']
+  healthCheck: {{enabled: false}}
   archives: [{{url: '{ARCHIVE}', identityFiles: [/k], prune: {{}}, verify: {{}}, drill: {{}}, hostFiles: {{}}}}]
 ",
         directory.display())).unwrap()

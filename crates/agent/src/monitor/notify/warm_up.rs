@@ -49,14 +49,15 @@ fn lacks_evidence(alarm: &Alarm, state: &ClusterState) -> Option<bool> {
         | AlertName::NotGuarded
         | AlertName::JobFailed
         | AlertName::JobOverdue => false,
-        AlertName::NotChecked | AlertName::RecoveryWanted => is_unchecked,
+        AlertName::NotChecked => is_unchecked || state.health.unknown_since.is_some(),
+        AlertName::RecoveryWanted => is_unchecked,
         AlertName::NoQuorum | AlertName::MemberUnwell | AlertName::ClusterUnwell => {
             // The problem was found again, but has not reached the failure threshold.
             let is_found = state.health.problems.keys().any(|problem| {
                 let (name, subject) = problem.alert();
                 alarm.name == name && alarm.subject == subject
             });
-            is_unchecked || is_found
+            is_unchecked || is_found || state.health.report.is_comparison_due
         }
         AlertName::NotFollowed => capture.is_some_and(|it| it.last_contact.is_none()),
         AlertName::MembersDiffer if alarm.subject.is_empty() => {

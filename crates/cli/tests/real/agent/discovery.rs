@@ -77,6 +77,7 @@ fn a_single_member_is_used_at_its_given_endpoint() {
         let (place, given) = (Place::new(), cluster.member(0).client_url());
         let config = configure(&place, given);
         assert_eq!(saved_owner(&place, &config), "wanted");
+        done(["save", &place.path("archive"), "--config", &config]);
         let (code, checked) = run(&["check", "--config", &config]);
         assert_eq!((code, column(&checked["members"], "endpoint")), (0, json!([given])));
         let (code, plan) = run(&["defragment", "--dry-run", "--endpoints", given]);
@@ -95,6 +96,7 @@ fn unusable_advertised_urls_fail_no_backup_and_raise_no_alert() {
     let place = Place::new();
     let config = configure(&place, urls[2]);
     assert_eq!(saved_owner(&place, &config), "wanted");
+    done(["save", &place.path("archive"), "--config", &config]);
 
     let state = place.path("check.json");
     let (code, checked) =

@@ -95,9 +95,13 @@ fn secrets_of_an_archive_are_masked_by_the_command_that_reads_it() {
     let token = place.path("token");
     fs::write(&token, "alice-0123456789abcdef\n").unwrap();
     let url = format!("http://{address}");
-    let top = once_it_is_not("The agent has just started", || {
-        done(["top", "--url", &url, "--token-file", &token])
-    });
+    let deadline = Instant::now() + DEADLINE;
+    let top = loop {
+        let top = done(["top", "--url", &url, "--token-file", &token]);
+        if top.starts_with("Restorable") || !poll_again(deadline) {
+            break top;
+        }
+    };
     assert!(top.starts_with("Restorable") && top.contains("prod"), "{top}");
     agent.stop();
 }

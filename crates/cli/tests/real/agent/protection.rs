@@ -26,7 +26,7 @@ fn view(address: &str) -> Value {
 }
 
 #[track_caller]
-pub(super) fn wait_until(address: &str, holds: impl Fn(&Value) -> bool) -> Value {
+pub fn wait_until(address: &str, holds: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + DEADLINE;
     loop {
         let view = view(address);
@@ -44,7 +44,7 @@ fn wait_for_state(address: &str, state: &str) -> Value {
     wait_until(address, |view| view["protection"]["state"] == state)
 }
 
-pub(super) fn alert<'a>(view: &'a Value, name: &str) -> Option<&'a Value> {
+pub fn alert<'a>(view: &'a Value, name: &str) -> Option<&'a Value> {
     view["alarms"].as_array()?.iter().find(|alarm| alarm["name"] == name)
 }
 
@@ -202,7 +202,7 @@ fn lost_data_is_not_restorable_and_one_agent_replaces_it_once_a_day() {
     }
     assert_eq!(files(&archive, "base").len(), 2);
     check_restore(&place, "two");
-    assert_eq!(doctor(0)["protection"]["state"], "current");
+    assert_eq!(doctor(10)["protection"]["state"], "current");
 
     zero(&files(&archive, "pack"));
     exits(3, ["archive", "verify", &place.path("archive")]);

@@ -510,6 +510,11 @@ fn offline_host_raises_an_alert_and_returns_fenced() {
     }
     let asked = guards.wait(0, "have not reported their state: m2");
     assert!(asked.contains("--declare-dead m2 --reason"), "{asked}");
+    for command in ["doctor", "check"] {
+        let report = guards.command(0, &[command]).output().unwrap();
+        let told = String::from_utf8(report.stderr).unwrap();
+        assert!(told.contains("--declare-dead m2"), "{command}: {told}");
+    }
     let words = ["recover", "--declare-dead", "m2", "--reason", "its mainboard burnt", "--yes"];
     done(guards.command(0, &words));
     scene.hosts.wait_until_serving(&["m0", "m1"]);

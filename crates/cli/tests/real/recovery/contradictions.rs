@@ -18,7 +18,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Instant;
 
-fn scene(version: Version, members: usize) -> Scene {
+pub(super) fn scene(version: Version, members: usize) -> Scene {
     let scene = Scene::of(Hosts::start(version, Members(members), false), None);
     // As from `init`, each configuration has only the local endpoint.
     for host in scene.hosts.iter() {
@@ -69,7 +69,7 @@ fn assert_healthy(scene: &Scene, hosts: impl IntoIterator<Item = usize>) {
 }
 
 /// The words of the suggestions of `finding`.
-fn suggestions(finding: &Value) -> Vec<Vec<String>> {
+pub(super) fn suggestions(finding: &Value) -> Vec<Vec<String>> {
     let words = |suggestion: &Value| {
         let argv = suggestion["argv"].as_array().unwrap().iter();
         argv.map(|word| word.as_str().map_or_else(|| word.to_string(), str::to_owned)).collect()
@@ -79,7 +79,7 @@ fn suggestions(finding: &Value) -> Vec<Vec<String>> {
 
 /// Runs the first suggestion that has `word`, with the flags that reach the test's hosts.
 #[track_caller]
-fn follow(scene: &Scene, finding: &Value, word: &str) {
+pub(super) fn follow(scene: &Scene, finding: &Value, word: &str) {
     let argv = suggestions(finding).into_iter().find(|argv| argv.iter().any(|it| it == word));
     let argv = argv.unwrap_or_else(|| panic!("{finding:#}"));
     let mut command = ShellCommand::new("rekindle").args(&argv[1..]);
@@ -218,7 +218,7 @@ fn an_old_data_directory_of_a_restored_cluster_has_lost_writes() {
 }
 
 /// Restores a snapshot with etcdutl as a cluster of one, and keeps the old directory as `NAME.old`.
-fn restore_by_hand(scene: &Scene, host: &Host, token: &str) {
+pub(super) fn restore_by_hand(scene: &Scene, host: &Host, token: &str) {
     host.end_cleanly();
     fs::rename(&host.data_dir, scene.path(&format!("{}.old", host.name))).unwrap();
     let words = ["snapshot", "restore", &scene.path("snapshot.db"), "--name", &host.name];
@@ -233,7 +233,7 @@ fn restore_by_hand(scene: &Scene, host: &Host, token: &str) {
     scene.hosts.wait_until_serving(&[&host.name]);
 }
 
-fn take_snapshot(scene: &Scene) {
+pub(super) fn take_snapshot(scene: &Scene) {
     scene.fill(0, 8);
     let (url, file) = (&scene.hosts.host(0).client_url, scene.path("snapshot.db"));
     scene.hosts.try_etcdctl_at(url, &["get", "/0"]).unwrap();

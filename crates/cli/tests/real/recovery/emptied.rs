@@ -122,7 +122,15 @@ fn an_emptied_single_member_is_reported_until_it_is_restored() {
 fn the_rollback_of_a_recovery_is_no_loss() {
     let scene = crate::recovery::scene::Scene::new(1).with_later_writes();
     let (config, state) = (scene.path("m0.yaml"), scene.path("check.json"));
-    let check = || done(["check", "--config", &config, "--state", &state, "--failure-threshold=1"]);
+    let check = || {
+        let words =
+            ["check", "-w=json", "--config", &config, "--state", &state, "--failure-threshold=1"];
+        let report: Value =
+            serde_json::from_slice(&rekindle(words).output().unwrap().stdout).unwrap();
+        // No agent runs, so the newest writes may not be backed up.
+        assert_eq!(report["findings"], serde_json::json!([]));
+        assert_eq!(report["assessment"]["hasArchivedWrites"]["answer"], "passed");
+    };
     done(scene.go_back("r1"));
     check();
     let rollback = ["--resume=r1", "--rollback", "--allow-healthy-cluster", "--config", &config];

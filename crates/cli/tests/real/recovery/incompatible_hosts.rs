@@ -47,7 +47,8 @@ fn copy_binary(scene: &Scene, suggestions: &[&Value]) {
         let words = suggestion["argv"].as_array().unwrap().iter().map(|it| it.as_str().unwrap());
         Vec::from_iter(words.map(rekindle_os::exec::shell_quote)).join(" ")
     });
-    assert_eq!(lines.map(|line| done(on_m0(scene, "", &line))).count(), 2, "{suggestions:?}");
+    let copied: Vec<_> = lines.map(|line| done(on_m0(scene, "", &line))).collect();
+    assert_eq!(copied.len(), 2, "{suggestions:?}");
 }
 
 fn remove_copies(scene: &Scene) {

@@ -92,7 +92,7 @@ fn a_restored_cluster_that_is_stalled_or_set_back_is_not_taken_for_unchanged() {
     set_back(&scene);
     host.end();
     let rollback = failed(4, recover_on(&scene, "m0", &["--resume=r1", "--rollback"]));
-    assert!(rollback.contains("may have accepted writes"), "{rollback}");
+    assert!(rollback.contains("--accept-loss"), "{rollback}");
     done(printed(&scene, &refusal, "recover"));
     scene.has(8);
 }

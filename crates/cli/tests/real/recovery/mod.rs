@@ -1,6 +1,7 @@
 //! Tests of health checks, diagnosis and recovery against real clusters.
 
 mod all_members;
+mod assessment;
 mod auto_recovery;
 mod check;
 mod compaction;

@@ -77,15 +77,19 @@ fn a_journal_counts_whatever_its_age() {
     scene.has(10);
 }
 
-/// The archive became unreachable before the capture had written anything to it.
+/// The archive rejected writes before the capture had written anything to it.
 #[test]
 fn the_journal_of_a_new_capture_counts() {
     for has_gap in [false, true] {
         let scene = Scene::new(1);
-        let (archive, away) = (scene.path("archive"), scene.path("away"));
+        let archive = scene.path("archive");
         scene.fill(0, 5);
         scene.save();
-        fs::rename(&archive, &away).unwrap();
+        let timeline =
+            fs::read_dir(format!("{archive}/timelines")).unwrap().next().unwrap().unwrap();
+        // A file in place of a directory also stops root.
+        let blocked = timeline.path().join("writers");
+        fs::write(&blocked, "").unwrap();
         scene.fill(5, if has_gap { 8 } else { 5 });
         let capture = Logged::start(on(&scene, 0, &["capture", "--archive", &archive]));
         wait_until_journaled(&scene, "m0");
@@ -93,7 +97,7 @@ fn the_journal_of_a_new_capture_counts() {
         wait_until_journaled(&scene, "m0");
         capture.kill();
         scene.hosts.host(0).lose();
-        fs::rename(&away, &archive).unwrap();
+        fs::remove_file(blocked).unwrap();
         if has_gap {
             exits(4, restore(&scene, 0, &archive, &[]));
         } else {

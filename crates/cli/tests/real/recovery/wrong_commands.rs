@@ -274,7 +274,7 @@ fn a_rollback_needs_a_flag_after_the_restored_data_was_lost() {
     host.end();
     fs::remove_dir_all(&host.data_dir).unwrap();
     let refusal = failed(4, recover(&scene, &ROLLBACK[..2]));
-    assert!(refusal.contains("may have accepted writes"), "{refusal}");
+    assert!(refusal.contains("--accept-loss"), "{refusal}");
 }
 
 #[test]

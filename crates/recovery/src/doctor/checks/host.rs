@@ -5,7 +5,7 @@ use crate::health::{Finding, FindingKind};
 use crate::member::{Corruption, REPLACE_FENCE_PREFIX};
 use crate::plan::auto_recovery;
 use crate::plan::reconfigure::{compare_data_remedy, keep_data_remedy};
-use crate::remedy::{Action, Host, Remedy, do_not_intervene, recover_cluster};
+use crate::remedy::{Action, Host, Remedy, do_not_intervene, recover_cluster, turn_host_off};
 use rekindle_client::Status;
 use rekindle_os::text::{count, format_bytes};
 use std::path::{Path, PathBuf};
@@ -132,14 +132,15 @@ pub(crate) fn check_data_dir(dir: &DataDirFacts, listed: Option<(u64, &[u64])>) 
 /// The remedy for a member whose data is unusable. It never restores this member alone, because
 /// the others may have a quorum that this host cannot see.
 fn repair_remedy(dir: &DataDirFacts) -> Remedy {
-    if dir.replacement != Replacement::Possible {
-        return recover_cluster();
+    match dir.replacement {
+        Replacement::Possible => remedy![
+            "run ",
+            Action::Replace,
+            " on this host. The other members have a quorum, and the new member copies their data"
+        ],
+        Replacement::NameIsTaken => turn_host_off(),
+        _ => recover_cluster(),
     }
-    remedy![
-        "run ",
-        Action::Replace,
-        " on this host. The other members have a quorum, and the new member copies their data"
-    ]
 }
 
 fn check_membership(

@@ -1,16 +1,12 @@
 //! Diagnoses problems on a member's host that etcd itself does not report. Each finding has its
 //! evidence and a remedy. Pure.
 
-mod backups;
 mod certificates;
 mod host;
 mod host_files;
 mod start_settings;
 mod verdict;
 
-pub(crate) use backups::{
-    ArchiveFacts, check_archive, check_history, check_snapshot, check_without_snapshot,
-};
 pub(crate) use certificates::{KeyPair, check_key_pair};
 pub(crate) use host::{
     DataDirFacts, check_data_dir, check_disk_latency, check_fragmentation, check_stray_manifests,

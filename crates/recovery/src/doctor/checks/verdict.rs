@@ -3,6 +3,7 @@
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
 use crate::remedy::{check_silent_members, recover_cluster};
 use crate::share::{IS, share_with_verb};
+use rekindle_protocol::assessment::Question;
 
 /// Findings that come before a repair of the members, most important first. The repair would fail,
 /// or an administrator must decide which data to keep.
@@ -42,11 +43,12 @@ pub(crate) struct Verdict {
 
 /// Reaches the verdict on `findings`, which are sorted by severity. If members must be repaired,
 /// all findings that report an outage get the same remedy. `is_only_member` says whether this
-/// host's data proves that there is no other member.
+/// host's data proves that there is no other member. `unknown` is the first question without an answer.
 pub(crate) fn conclude(
     findings: &mut [Finding],
     observed: &ObservedCluster,
     is_only_member: bool,
+    unknown: Option<Question>,
 ) -> Verdict {
     let state = describe_cluster(observed, is_only_member);
     let is_noted =
@@ -67,7 +69,7 @@ pub(crate) fn conclude(
             let cause = Finding { remedy: remedy![doubt, repair], ..finding.clone() };
             (format!("Critical: {state}."), cause)
         }
-        (None, None) => return without_outage(findings, observed, &state),
+        (None, None) => return without_outage(findings, observed, &state, unknown),
     };
     for finding in findings {
         // An endpoint that is not in the member list probably belongs to a member that is down.
@@ -90,7 +92,12 @@ impl Verdict {
     }
 }
 
-fn without_outage(findings: &[Finding], observed: &ObservedCluster, state: &str) -> Verdict {
+fn without_outage(
+    findings: &[Finding],
+    observed: &ObservedCluster,
+    state: &str,
+    unknown: Option<Question>,
+) -> Verdict {
     let unreached = findings.iter().find(|finding| finding.kind == FindingKind::Unreached);
     if let Some((finding, why)) = unreached.zip(rejection(observed)) {
         let remedy = remedy!["check --endpoints, --cacert, --cert, --key and --user"];
@@ -106,10 +113,11 @@ fn without_outage(findings: &[Finding], observed: &ObservedCluster, state: &str)
         return Verdict { cause: Some(cause.clone()), ..Verdict::of(alarm) };
     }
     let word = if observed.describe_unasked().is_some() { "Partly checked" } else { "Healthy" };
-    let summary = match findings {
-        [worst, ..] if worst.severity == Severity::Urgent => return Verdict::of(worst),
-        [] => format!("{word}: {state}. No problems were found from this host."),
-        [_] => format!("{word}, with 1 warning: {state}."),
+    let summary = match (findings, unknown) {
+        ([worst, ..], _) if worst.severity == Severity::Urgent => return Verdict::of(worst),
+        (_, Some(question)) => format!("Unknown whether {}; {state}.", question.statement()),
+        ([], _) => format!("{word}: {state}. No problems were found from this host."),
+        ([_], _) => format!("{word}, with 1 warning: {state}."),
         _ => format!("{word}, with {} warnings: {state}.", findings.len()),
     };
     Verdict { summary, cause: None }
@@ -231,7 +239,7 @@ mod tests {
         {
             let mut findings =
                 [other, FindingKind::Unreached].map(|kind| Finding::new(kind, "", Action::Check));
-            let cause = conclude(&mut findings, &cluster("---"), false).cause.unwrap();
+            let cause = conclude(&mut findings, &cluster("---"), false, None).cause.unwrap();
             assert_eq!(Vec::from_iter(cause.remedy.actions()), [want]);
         }
     }

@@ -10,6 +10,7 @@ use crate::engine::survey::{Answer, CopyId, Question, SurveyedHost};
 use crate::plan::members::is_quorum;
 use crate::plan::recover::{Continuation, HostFacts, MemberData, continuation};
 use crate::remedy::Action;
+use rekindle_archive::points::{ClusterEvidence, succession};
 use rekindle_archive::position::Relation;
 use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_ops::runtime::error::Failure;
@@ -118,16 +119,8 @@ impl Planner<'_> {
         let mut sides = unranked.clone();
         for side in &mut sides {
             let cluster = side.data.cluster;
-            let mut others = unranked.iter().filter(|other| other.data.cluster != cluster);
-            let has_succeeded = |other: &Side| match [side, other].map(|it| self.is_left_out(it)) {
-                [true, false] => other.revision > 1 && !self.is_founded_alone(other),
-                _ => {
-                    self.has_replaced(other, cluster)
-                        && !self.has_replaced(side, other.data.cluster)
-                }
-            };
             let is_archived = current.and_then(|it| it.cluster).is_none_or(|it| it == cluster);
-            side.is_given_up = others.any(has_succeeded)
+            side.is_given_up = self.has_successor(&self.lineage(side), &unranked)
                 || (!is_archived && self.is_true(Question::Succeeded { cluster, by: None })?);
         }
         sides.sort_by_key(|side| (side.is_given_up, Reverse(side.revision)));
@@ -150,18 +143,19 @@ impl Planner<'_> {
         Some(Side { hosts, continuation, at, data: all[at].facts()?, revision, is_given_up: false })
     }
 
-    fn is_left_out(&self, side: &Side) -> bool {
-        side.hosts.iter().any(|at| self.survey.hosts[*at].is_left_out)
+    fn lineage(&self, side: &Side) -> ClusterEvidence {
+        let hosts = side.hosts.iter().map(|at| &self.survey.hosts[*at]);
+        let is_accident = side.revision <= 1 || self.is_founded_alone(side);
+        ClusterEvidence { is_accident, ..SurveyedHost::lineage(side.data.cluster, hosts) }
     }
 
-    fn has_replaced(&self, side: &Side, cluster: u64) -> bool {
-        !self.is_left_out(side)
-            && side.hosts.iter().any(|at| self.survey.hosts[*at].has_replaced(cluster))
+    /// Whether the hosts show that one of `sides` has taken the place of `cluster`.
+    fn has_successor(&self, cluster: &ClusterEvidence, sides: &[Side]) -> bool {
+        sides.iter().any(|side| succession(cluster, &self.lineage(side), &[]).is_some())
     }
 
-    /// The hosts overrule the archive, to which the agents of a cluster that was given up can still write.
     fn is_backup_given_up(&self, backup: &Backup, sides: &[Side]) -> bool {
-        backup.cluster.is_some_and(|id| sides.iter().any(|side| self.has_replaced(side, id)))
+        backup.cluster.is_some_and(|id| self.has_successor(&ClusterEvidence::of_id(id), sides))
     }
 
     /// Whether the side is a member that has started empty, as a cluster of its own.

@@ -87,6 +87,10 @@ reasons! {
     DifferentSource,
     /// The cluster lists the member's name at another address.
     NameAtOtherAddress,
+    /// Another host has taken the place of this one, under the same name.
+    NameIsTaken,
+    /// The member list has several entries with one peer URL.
+    StaleMemberEntries,
     /// The member does not belong to the cluster at the endpoints.
     ForeignCluster,
 

@@ -36,7 +36,7 @@ use crate::member::{
     Depth, HostReport, HostStep, InspectOptions, LocalMember, data_dir, inspect_host, known_peers,
     recorded_peers, wal_replay,
 };
-use crate::remedy::Remedy;
+use crate::remedy::{Action, Remedy};
 use parking_lot::Mutex;
 pub(crate) use peers::with_other_members;
 pub(crate) use pod::{NotReplaced, PodVolume};
@@ -435,13 +435,15 @@ impl World for RealWorld {
         let members =
             cluster.members.iter().filter(|_| self.routes.is_none()).map(|it| &it.identity);
         let peers = members.map(|member| (member.name.clone(), member.peer_urls.clone())).collect();
+        let needs_source = remedy.actions().any(|it| it == Action::RecoverMembership);
+        let source = cluster.healthy().next().filter(|_| needs_source);
         advise_unobserved(
             &self.context,
             &self.options.connect,
             &self.options.member,
             peers,
             remedy,
-            Topic::default(),
+            Topic { subject: source.map(|it| it.identity.name.as_str()), ..Topic::default() },
         )
     }
 
@@ -464,7 +466,7 @@ impl World for RealWorld {
             moved_manifest: None,
         };
         let health = evaluate(observed);
-        health_text(observed, &health, &advisor.report(&health.findings, false), None)
+        health_text(observed, &health, &advisor.report(&health.findings, false), None, "")
     }
 
     fn on_objections(&self, objections: &[Objection]) {

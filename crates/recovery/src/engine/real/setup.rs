@@ -138,7 +138,9 @@ impl RealWorld {
             client = match search(&[]) {
                 // The storage may be slow or unreachable, so the archives come last.
                 Err(failure) if failure.code == Code::Transient => {
-                    let mut lists = Histories::read(context, &goal.options.keys).peer_urls();
+                    // Without addresses from an archive, the first failure stands.
+                    let readable = Histories::read(context, &goal.options.keys).flatten();
+                    let mut lists = readable.collect::<Histories>().peer_urls();
                     lists.retain(|urls| share_url(urls, &local.peer_urls));
                     if lists.is_empty() { Err(failure) } else { search(&lists.concat()) }
                 }
@@ -169,6 +171,22 @@ impl RealWorld {
             Ok(world) => engine::preview_replacement(&world, context, &goal, cluster),
             Err(failure) => Replacement::Unknown(failure.message),
         }
+    }
+
+    /// Whether `replace --host` has a plan for the member with `peer_urls`.
+    pub(crate) fn can_replace_host(
+        context: &Context,
+        client: &Client,
+        observed: &ObservedCluster,
+        peer_urls: &[String],
+    ) -> bool {
+        let cluster = ClusterView::of(observed);
+        let goal = Goal { intent: Intent::Replace, ..Goal::default() };
+        let member = cluster.member_at(peer_urls).map(|member| member.identity.clone());
+        let world = Self::new(context, &goal, None, client.disconnected()).ok();
+        world.zip(member).is_some_and(|(world, member)| {
+            engine::can_replace_host(&world, context, &goal, cluster, member)
+        })
     }
 }
 

@@ -9,7 +9,8 @@ use super::incidents::{BASTION, UNRELATED};
 use super::model::Model;
 use super::told::{Told, address_of};
 use super::world::{ARCHIVE, Countdown, Mishap, SimulatedWorld, command};
-use crate::doctor::checks::{ArchiveFacts, DataDirFacts, check_archive, check_data_dir, conclude};
+use crate::assessment::{ArchiveFacts, check_archive};
+use crate::doctor::checks::{DataDirFacts, check_data_dir, conclude};
 use crate::engine::plan::Reason;
 use crate::engine::{self, Goal, Intent, RecoverOptions, Replacement};
 use crate::etcd_calls::{Change, ClusterView};
@@ -269,7 +270,7 @@ impl<'a> Administrator<'a> {
             .filter(|it| it.kind == FindingKind::WentBack),
         );
         findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
-        let verdict = conclude(&mut findings, &observed, false);
+        let verdict = conclude(&mut findings, &observed, false, None);
         let model = self.model.lock();
         let cause = verdict.cause?;
         let is_true =

@@ -3,6 +3,7 @@
 use super::{Survey, SurveyedHost};
 use crate::plan::members::is_quorum;
 use crate::plan::recover::MemberData;
+use rekindle_archive::points::{ClusterEvidence, succession};
 use std::cmp::Reverse;
 
 impl SurveyedHost {
@@ -12,6 +13,19 @@ impl SurveyedHost {
             && self.evidence().is_some_and(|own| own.cluster != cluster)
             && self.data.as_ref().is_none_or(|data| data.first != 1 || data.restored)
             && !self.is_left_out
+    }
+
+    /// What `hosts`, which have data of the cluster `id`, have recorded about other clusters.
+    pub(in crate::engine) fn lineage<'a>(
+        id: u64,
+        hosts: impl Iterator<Item = &'a Self>,
+    ) -> ClusterEvidence {
+        let mut evidence = ClusterEvidence::of_id(id);
+        for host in hosts {
+            evidence.replaced.extend(host.predecessors.iter().filter(|it| host.has_replaced(**it)));
+            evidence.is_left_out |= host.is_left_out;
+        }
+        evidence
     }
 }
 
@@ -50,11 +64,14 @@ impl Survey {
             let peers = members.iter().filter(|(_, peer)| peer.cluster == own.cluster);
             is_quorum(peers.count(), own.voters)
         });
-        let is_given_up = |host: &SurveyedHost, cluster| {
-            let mut successors = quorums.clone().filter(|(other, _)| other.has_replaced(cluster));
-            successors.any(|(_, successor)| !host.has_replaced(successor.cluster))
+        // A host that was left out may belong to either cluster, so only the records of replacements count.
+        let clusters = quorums.map(|(host, own)| ClusterEvidence {
+            is_left_out: false,
+            ..SurveyedHost::lineage(own.cluster, std::iter::once(*host))
+        });
+        let is_given_up = |stale: &ClusterEvidence| {
+            clusters.clone().any(|newer| succession(stale, &newer, &[]).is_some())
         };
-        let given_up = quorums.clone().find(|(host, own)| is_given_up(host, own.cluster));
-        given_up.map(|(_, own)| own.cluster)
+        clusters.clone().find(is_given_up).map(|stale| stale.id)
     }
 }

@@ -369,6 +369,11 @@ impl Survey {
         }
     }
 
+    /// Leaves out the comparison with the archives, whose storage may be slow.
+    pub(super) fn assume_archives_agree(&mut self) {
+        self.answers.push((Question::Archived, Ok(Answer::Archived(ArchiveComparison::default()))));
+    }
+
     /// Adds a host that does not exist yet. It will have the name and the address of `member`, and no data.
     pub(super) fn add_future_host(&mut self, member: Voter) {
         let mut report = HostReport::default();

@@ -219,7 +219,8 @@ impl<'a> Administrator<'a> {
                 self.episode.ensure_configured(host);
                 Some(why)
             };
-            if output.status.success() {
+            // An unknown answer never asks for a repair.
+            if matches!(output.status.code(), Some(0 | 5)) {
                 return move_on()
                     .map_or(Ok(None), |why| Err(format!("doctor finds no problem, but {why}")));
             }

@@ -4,6 +4,7 @@ use super::{MINUTES, ago, daily_usage_on};
 use rekindle_agent::state::ClusterState;
 use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use rekindle_agent::state::trends::Trends;
+use rekindle_protocol::assessment::{Answer, Assessment};
 use rekindle_protocol::health::{Finding, FindingKind, HealthReport, MemberHealth};
 use std::sync::{Arc, LazyLock};
 
@@ -70,7 +71,16 @@ pub(super) fn make_healthy(state: &mut ClusterState) {
         ..member(number)
     };
     let (members, leader) = ((1..=3).map(serving).collect(), member(2).id);
+    let passed = || Answer::passed("simulated");
+    let assessment = Assessment {
+        quorum: passed(),
+        members: passed(),
+        only_cluster: passed(),
+        has_archived_writes: passed(),
+        ..Assessment::default()
+    };
     state.health.report = HealthReport {
+        assessment,
         voters: 3,
         serving: 3,
         quorum: 2,

@@ -4,10 +4,10 @@
 use super::super::{Draft, Kind, Objection, Planner, Reason, Source, Stop};
 use crate::engine::goal::{Intent, Statement};
 use crate::engine::survey::{Question, SurveyedHost};
+use crate::etcd_calls::MemberView;
 use crate::member::data_dir::DataDirState;
 use crate::plan::members::share_url;
-use crate::remedy::Action;
-
+use crate::remedy::{Action, renew_member_list, turn_host_off};
 use rekindle_ops::restore::data_dir::Original;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice;
@@ -33,9 +33,31 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
         .into());
     }
     if matches!(draft.kind, Kind::Repair | Kind::Replace) {
-        draft.replaced().into_iter().try_for_each(|at| belongs_to_cluster(planner, draft, at))?;
+        for at in draft.replaced() {
+            members_exist(planner)?;
+            belongs_to_cluster(planner, draft, at)?;
+        }
     }
     Ok(())
+}
+
+/// After a restore with etcd 3.4, an upgrade can bring back the entries of the earlier members. etcd then
+/// counts them, so that a change of the membership can cost the quorum.
+fn members_exist(planner: Planner<'_>) -> Result<(), Stop> {
+    let cluster = &planner.survey.cluster;
+    let shares_url = |one: &MemberView| {
+        let mut others = cluster.members.iter().filter(|it| it.identity.id != one.identity.id);
+        others.any(|other| other.identity.has_any_url(&one.identity.peer_urls))
+    };
+    if !cluster.members.iter().any(shares_url) {
+        return Ok(());
+    }
+    let failure = Failure::refused(format!(
+        "cannot replace a member: the member list has {} entries, but some have the same peer URL. \
+         A change of the membership could cost the quorum",
+        cluster.members.len()
+    ));
+    Err(Objection::advising(Reason::StaleMemberEntries, failure, renew_member_list()).into())
 }
 
 /// A resume and a rollback concern the data that their recovery has restored, and no other.
@@ -144,6 +166,26 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
     if survey.member_of(at).is_some() {
         return Ok(());
     }
+    let own = host.evidence();
+    let was_removed = own.as_ref().is_some_and(|own| {
+        Some(own.cluster) == cluster.id
+            && cluster.members.iter().all(|it| it.identity.id != own.member)
+    });
+    let mut named = cluster.members.iter().filter(|it| it.identity.name == host.name);
+    // A replacement that has begun may have removed one of several members with this name.
+    if let Some(successor) = named.find(|it| it.is_available() || was_removed)
+        && host.contents != Some(DataDirState::Fenced)
+    {
+        let failure = Failure::refused(format!(
+            "cannot replace {}: member {:x} at {} has this name",
+            host.name,
+            successor.identity.id,
+            successor.identity.peer_urls.join(",")
+        ));
+        let remedy =
+            remedy![turn_host_off(), ". To add it as a further member, give it another name"];
+        return Err(Objection::advising(Reason::NameIsTaken, failure, remedy).into());
+    }
     let mut down =
         cluster.members.iter().filter(|it| !it.is_serving() && !goal.is_excluded(&it.identity));
     if let Some(old) = down
@@ -163,7 +205,6 @@ fn belongs_to_cluster(planner: Planner<'_>, draft: &Draft, at: usize) -> Result<
         return Err(Objection::new(Reason::NameAtOtherAddress, failure.remedy(remedy)).into());
     }
     // A replacement that has begun has passed this check, and has removed the old member since.
-    let own = host.evidence();
     let is_healthy = |host: &SurveyedHost| cluster.healthy().any(|it| host.has(&it.identity));
     if goal.accepts_loss()
         || goal.intent == Intent::Repair

@@ -3,7 +3,7 @@
 #![cfg(test)]
 
 use super::facts::{Facts, HostFacts};
-use crate::etcd_calls::{ClusterView, Proof, Query, Reply, Write};
+use crate::etcd_calls::{ClusterView, MemberState, Proof, Query, Reply, Write};
 use crate::health::{EndpointProbe, ObservedCluster, ObservedMember};
 use crate::member::history::HistoryRequest;
 use crate::member::{Availability, Rejection};
@@ -120,6 +120,16 @@ impl Facts {
         view.has_corrupt_alarm = named.is_some();
         for member in &mut view.members {
             member.is_named_corrupt = Some(&member.identity.name) == named;
+            if Some(&member.identity.name) == self.cluster.successor.as_ref() {
+                member.identity.id += 0x10;
+                member.identity.peer_urls = vec!["http://new:2380".to_owned()];
+                (member.state, member.proof) = (MemberState::Serving, None);
+            }
+        }
+        for mut earlier in view.members.clone().into_iter().filter(|_| self.cluster.stale_entries) {
+            earlier.identity.id += 0x20;
+            (earlier.state, earlier.is_leader) = (MemberState::Unchecked, false);
+            view.members.push(earlier);
         }
         view
     }

@@ -203,6 +203,12 @@ pub(super) struct ClusterFacts {
     /// The members that the alarm does not name have different hashes.
     #[arg(long)]
     pub hashes_differ: bool,
+    /// A new host at another address has taken the place of this member, and serves.
+    #[arg(long)]
+    pub successor: Option<String>,
+    /// The member list also has an earlier entry with the URLs of each member.
+    #[arg(long)]
+    pub stale_entries: bool,
     /// The members serve, but the request for their list fails.
     #[arg(long)]
     pub unlisted: bool,

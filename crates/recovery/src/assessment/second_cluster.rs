@@ -1,12 +1,13 @@
 //! Reports a second cluster on the hosts of present or former members, from either side of that split.
 
-use super::answering::{Answering, at_endpoints, at_peer_urls, client_for, merge};
-use super::succession::{Succession, decision};
+use super::answering::{Answering, at_endpoints, at_peer_urls, client_for, is_same_server, merge};
+use super::succession::Succession;
 use crate::archived::Histories;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Split, observe_with};
 use crate::member::{LocalMember, known_peers};
 use crate::plan::members::share_url;
 use crate::remedy::{Action, Host};
+use rekindle_archive::points::{ClusterEvidence, succession};
 use rekindle_archive::{HistoryEvent, HistoryRecord};
 use rekindle_client::{Client, MemberList, Membership};
 use rekindle_ops::runtime::calls::CallRunner;
@@ -41,14 +42,23 @@ pub(super) fn check_second_cluster<'a>(
     let mut clusters = Vec::from_iter(Answering::of_observed(observed));
     let present: Vec<_> = observed.members.iter().flat_map(|it| it.peer_urls.clone()).collect();
     // During an outage, the archives are read only if several clusters answer.
-    let mut markers = if is_serving { histories().markers() } else { Vec::new() };
     let mut urls = known_urls(context, client, local, observed, &present);
-    for (id, members) in is_serving.then(|| histories().members()).into_iter().flatten() {
-        let listed: Vec<_> = members.into_iter().flat_map(|member| member.peer_urls).collect();
-        let is_successor =
-            observed.cluster.is_some_and(|own| decision(&markers, id, own).is_some());
-        if is_successor || share_url(&listed, &present) {
-            urls.extend(listed);
+    if let Some(Histories { members, markers, .. }) = is_serving.then(&histories) {
+        for (id, members) in members {
+            let listed: Vec<_> = members.iter().flat_map(|it| it.peer_urls.clone()).collect();
+            let [own, other] = [observed.cluster.unwrap_or(*id), *id].map(ClusterEvidence::of_id);
+            let is_present = |old: &rekindle_etcd::Member| {
+                let mut all = observed.members.iter();
+                all.any(|it| {
+                    is_same_server((&it.name, &it.client_urls), (&old.name, &old.client_urls))
+                })
+            };
+            if succession(&own, &other, markers).is_some()
+                || share_url(&listed, &present)
+                || members.iter().any(is_present)
+            {
+                urls.extend(listed);
+            }
         }
     }
     let answered = clusters.iter().flat_map(|own| &own.running);
@@ -75,10 +85,8 @@ pub(super) fn check_second_cluster<'a>(
     if clusters.len() < 2 {
         return Ok(None);
     }
-    if !is_serving {
-        markers = histories().markers();
-    }
-    if let Some(succession) = Succession::find(&clusters, &markers) {
+    let markers = &histories().markers;
+    if let Some(succession) = Succession::find(&clusters, markers) {
         let sides = vec![succession.newer.side(), succession.stale.side()];
         observed.split = Some(Split { sides, evidence: String::new() });
         observed.separated_peers.clear();
@@ -90,7 +98,7 @@ pub(super) fn check_second_cluster<'a>(
     if !is_serving || observed.cluster.is_none() || is_explained {
         return Ok(None);
     }
-    let finding = separation(client, own, others, &markers, observed);
+    let finding = separation(client, own, others, markers, observed);
     calls.wait(async { Ok::<_, Failure>(finding.await) })
 }
 

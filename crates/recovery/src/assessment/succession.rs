@@ -1,8 +1,9 @@
-//! Tells which of two running clusters has taken the place of the other. Pure.
+//! Reports a running cluster whose place another has taken. Pure.
 
 use super::answering::Answering;
 use crate::health::{Finding, FindingKind};
 use crate::remedy::{Action, Host};
+use rekindle_archive::points::{self, ClusterEvidence};
 use rekindle_archive::{HistoryEvent, HistoryRecord};
 use rekindle_ops::runtime::time::format_time;
 
@@ -17,39 +18,30 @@ pub(super) struct Succession<'a> {
     shared: Option<i64>,
 }
 
-/// The last decision between two clusters, if it has given up `stale`.
-pub(super) fn decision(
-    markers: &[HistoryRecord],
-    newer: u64,
-    stale: u64,
-) -> Option<&HistoryRecord> {
-    let prefers = |marker: &HistoryRecord, kept: u64, other: u64| {
-        marker.given_up.iter().any(|entry| entry.cluster.0 == other)
-            && (marker.cluster.0 == kept || marker.event == HistoryEvent::Rollback)
-    };
-    let last = markers.iter().rfind(|it| prefers(it, newer, stale) || prefers(it, stale, newer));
-    last.filter(|marker| newer != stale && prefers(marker, newer, stale))
-}
-
 impl<'a> Succession<'a> {
-    /// Finds a succession among `clusters`. A marker decides before any other evidence.
+    /// Finds a succession among `clusters`. One with a marker comes first.
     pub(super) fn find(clusters: &'a [Answering], markers: &'a [HistoryRecord]) -> Option<Self> {
         let pairs = clusters.iter().flat_map(|one| clusters.iter().map(move |other| (one, other)));
-        let recorded = pairs.clone().find_map(|(newer, stale)| {
-            let marker = Some(decision(markers, newer.id(), stale.id())?);
-            Some(Self { newer, stale, marker, shared: last_shared(markers, stale.id()) })
-        });
-        // A member that the other cluster still lists has been restored without it.
-        let is_restored_from = |(newer, stale): &(&Answering, &Answering)| {
-            newer.id() != stale.id()
-                && newer.shows_restore()
+        let found = pairs.filter_map(|(newer, stale)| {
+            let has_left = newer.shows_restore()
                 && stale.lists_member_of(newer)
-                && !newer.lists_member_of(stale)
-        };
-        recorded.or_else(|| {
-            let (newer, stale) = pairs.clone().find(is_restored_from)?;
-            Some(Self { newer, stale, marker: None, shared: None })
-        })
+                && !newer.lists_member_of(stale);
+            let evidence = ClusterEvidence {
+                restored_out_of: Vec::from_iter(has_left.then(|| stale.id())),
+                ..ClusterEvidence::of_id(newer.id())
+            };
+            let marker = match points::succession(
+                &ClusterEvidence::of_id(stale.id()),
+                &evidence,
+                markers,
+            )? {
+                points::Succession::Marker(marker) => Some(marker),
+                points::Succession::OnHosts | points::Succession::ByHand => None,
+            };
+            let shared = marker.and_then(|_| last_shared(markers, stale.id()));
+            Some(Self { newer, stale, marker, shared })
+        });
+        found.min_by_key(|it| it.marker.is_none())
     }
 
     /// The finding. Its commands take the newer cluster for the first side of the split.
@@ -131,7 +123,8 @@ impl<'a> Succession<'a> {
 
 /// The lowest revision from which a recovery has continued since `stale` was given up.
 fn last_shared(markers: &[HistoryRecord], stale: u64) -> Option<i64> {
-    let gives_up = |marker: &HistoryRecord| marker.given_up.iter().any(|it| it.cluster.0 == stale);
+    let gives_up =
+        |marker: &HistoryRecord| marker.gives_up_cluster(rekindle_etcd::ClusterId(stale));
     let since = markers.get(markers.iter().position(gives_up)?..)?;
     let (first, source) = (since.first()?, since.first()?.continues_from?);
     let mut entries = first.given_up.iter().filter(|entry| entry.cluster.0 == stale);

@@ -83,7 +83,11 @@ impl Answering {
             self.list.members.iter().any(|listed| {
                 let own = other.list.members.iter().find(|it| it.id == running.id);
                 let urls = [&running.peer_urls[..], own.map_or(&[], |it| &it.peer_urls)].concat();
-                share_url(&listed.peer_urls, &urls) && may_have_name(listed, &running.name)
+                (share_url(&listed.peer_urls, &urls) && may_have_name(listed, &running.name))
+                    || is_same_server(
+                        (&listed.name, &listed.client_urls),
+                        (&running.name, &running.client_urls),
+                    )
             })
         })
     }
@@ -158,6 +162,12 @@ impl Answering {
         }
         (self.endpoint, self.status) = (endpoint.cloned(), status);
     }
+}
+
+/// Whether two members, each given by its name and its client URLs, are one etcd. etcd publishes both from its
+/// settings at each start, whereas a restore may have given it any peer URL.
+pub(super) fn is_same_server(one: (&str, &[String]), other: (&str, &[String])) -> bool {
+    one.0 == other.0 && !["", "default"].contains(&one.0) && share_url(one.1, other.1)
 }
 
 /// A member has no name until it has started.

@@ -1,13 +1,16 @@
-//! Checks that backups exist, are recent and have been verified.
+//! Checks that backups exist, are recent and have been verified, and that the cluster has their writes. Pure.
 
 use crate::health::{Finding, FindingKind, Severity, inconsistency_remedy};
 use crate::remedy::{Action, Remedy};
 use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::Expiry;
 use rekindle_archive::points::HistoryEnd;
 use rekindle_config::Cluster;
 use rekindle_etcd::ClusterId;
+use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::time::format_time;
-use rekindle_protocol::protection::{Protection, Restorable};
+use rekindle_protocol::assessment::Answer;
+use rekindle_protocol::protection::{Lag, Protection, Restorable};
 
 /// The facts about one archive.
 #[derive(Clone, Debug, Default)]
@@ -15,7 +18,7 @@ pub(crate) struct ArchiveFacts {
     /// The archive's location.
     pub location: String,
     /// Why the archive is inaccessible, if it is.
-    pub access_error: Option<String>,
+    pub access_error: Option<Failure>,
     /// Why the archive cannot be decrypted on this host. Only its unencrypted metadata was then
     /// read.
     pub decrypt_error: Option<String>,
@@ -23,8 +26,12 @@ pub(crate) struct ArchiveFacts {
     pub lacks_key: bool,
     /// Revision and time of the newest usable restore point.
     pub newest: Option<(i64, Timestamp)>,
-    /// Whether the storage has answered that the archive does not exist.
-    pub is_missing: bool,
+    /// How far that is behind the cluster, with continuous backup.
+    pub lag: Option<Lag>,
+    /// The cluster's revision. A member without a quorum may only be cut off, so its revision does not count.
+    pub revision: Option<i64>,
+    /// The storage's announcement that it will delete objects.
+    pub expiry: Option<String>,
     /// How missing or corrupt data was found.
     pub loss: Option<String>,
     /// Whether the configuration has the agent verify the archive.
@@ -33,6 +40,8 @@ pub(crate) struct ArchiveFacts {
     pub expected: Option<HistoryEnd>,
     /// The history that the running cluster has left, whatever revision it has reached since.
     pub left_history: Option<HistoryEnd>,
+    /// The archived writes that a comparison with the running cluster has not found there.
+    pub lost_writes: Option<LostWrites>,
     /// Why the cluster's writes could not be compared with the archive.
     pub comparison_error: Option<String>,
     /// Why a restore of `latest` would be refused, with the candidates.
@@ -45,6 +54,40 @@ pub(crate) struct ArchiveFacts {
     pub old_versions: Option<String>,
     /// Two members that reported different hashes, and the revision concerned.
     pub hash_mismatch: Option<(String, String, i64)>,
+}
+
+/// A history whose last writes the cluster lacks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LostWrites {
+    pub end: HistoryEnd,
+    /// Whether the cause is a restore by hand.
+    pub is_restored: bool,
+    /// False if nothing shows whether that restore had those writes. The user must then decide too.
+    pub is_proven: bool,
+}
+
+impl ArchiveFacts {
+    /// The answer to a question that needs this archive, which could not be read.
+    pub(super) fn unread(&self, why: &str) -> Answer {
+        Answer::unknown(format!("cannot read {}: {why}", self.location)).about(&self.location)
+    }
+
+    /// Whether the comparison has finished. [`check_history`] reports what it has found.
+    pub(super) fn has_archived_writes(&self) -> Answer {
+        let place = &self.location;
+        let answer = match (&self.access_error, &self.comparison_error, self.revision) {
+            (Some(failure), ..) => self.unread(&failure.message),
+            (_, _, None) => Answer::unknown("no member has told the cluster's revision"),
+            (_, Some(why), _) => Answer::unknown(format!("cannot compare it with {place}: {why}")),
+            (_, _, Some(revision)) => {
+                let method = if self.lacks_key { ", as far as revisions show" } else { "" };
+                Answer::passed(format!(
+                    "at revision {revision}, no write of {place} is missing{method}"
+                ))
+            }
+        };
+        answer.about(place)
+    }
 }
 
 /// Age above which a verification is overdue: the weekly schedule plus one day of slack.
@@ -65,7 +108,10 @@ pub(crate) fn check_archive(
     };
     let versions =
         archive.old_versions.as_ref().map(|note| format!("; {note}")).unwrap_or_default();
-    if let Some(why) = &archive.access_error {
+    if let Some(message) = archive.expiry.clone() {
+        add(FindingKind::ArchiveExpires, message, Expiry::REMEDY.into());
+    }
+    if let Some(Failure { message: why, .. }) = &archive.access_error {
         let message = format!("cannot access archive {place}: {why}{versions}");
         add(
             FindingKind::ArchiveAway,
@@ -119,10 +165,9 @@ pub(crate) fn check_archive(
     };
     // No backup can be taken of a cluster that is down.
     if protection.state == Restorable::Until && !protection.is_protected && revision.is_some() {
-        let message = format!(
-            "the newest usable restore point in {place} is from {time} ({} min ago)",
-            now.duration_since(time).as_mins()
-        );
+        let age = SignedDuration::from_secs(now.duration_since(time).as_secs());
+        let message =
+            format!("the newest usable restore point in {place} is from {time} ({age:#} ago)");
         add(
             FindingKind::Stale,
             message,
@@ -156,36 +201,36 @@ pub(crate) fn check_archive(
     found
 }
 
-/// Reports missing or corrupt data. It is a warning once a new backup protects the cluster.
+/// Reports missing or corrupt data.
 fn check_loss(archive: &ArchiveFacts, protection: &Protection) -> Option<Finding> {
     let (message, place) = (archive.loss.clone()?, &archive.location);
     let give_up = " to see what is lost and whether a copy has it. It gives up the lost restore \
                    points after you confirm";
-    let (severity, remedy) = if protection.is_protected {
-        (Severity::Warning, remedy!["run ", Action::AcceptLoss, give_up])
-    } else {
-        let backup = "take a new backup now: ";
-        (
-            Severity::Urgent,
-            remedy![backup, Action::Save, ". Then run ", Action::AcceptLoss, give_up],
-        )
+    let backup = match protection.is_protected {
+        true => remedy!["run "],
+        false => remedy!["take a new backup now: ", Action::Save, ". Then run "],
     };
-    Some(Finding {
-        severity,
-        ..Finding::new(FindingKind::BackupLost, message, remedy).about(place)
-    })
+    let remedy = remedy![backup, Action::AcceptLoss, give_up];
+    Some(Finding::new(FindingKind::BackupLost, message, remedy).about(place))
 }
 
 /// Reports a cluster at `revision` that lacks writes which it had according to the archive.
-pub(crate) fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
+pub(super) fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Finding> {
     let place = &archive.location;
     let higher = archive.expected.filter(|end| revision < end.revision.get());
-    let end = higher.or(archive.left_history)?;
+    let end = higher.or(archive.left_history).or(archive.lost_writes.map(|lost| lost.end))?;
     let last = end.revision.get();
     let message = if higher.is_some() {
         format!(
             "the cluster's revision went backwards: it is at {revision}, but {place} has revisions \
              up to {last}"
+        )
+    } else if archive.left_history.is_none() && archive.lost_writes.is_some_and(|it| !it.is_proven)
+    {
+        format!(
+            "the cluster was restored, and may have lost writes that are in the backup {place} (up to \
+             revision {last}, {})",
+            format_time(end.time)
         )
     } else {
         format!(
@@ -198,11 +243,19 @@ pub(crate) fn check_history(archive: &ArchiveFacts, revision: i64) -> Option<Fin
     let is_latest = higher.is_some()
         && archive.ambiguity.is_none()
         && archive.newest.is_some_and(|(newest, _)| newest >= last);
+    let (restore, cause) = if archive.lost_writes.is_some_and(|lost| lost.is_restored) {
+        // A recovery takes a restored cluster for the newer one, unless the user chooses the backup.
+        (Action::RecoverBeforeRestore, "the cluster was restored without Rekindle")
+    } else {
+        let restore = if is_latest { Action::RecoverNewest } else { Action::RecoverFarthest };
+        (restore, "etcd was started with an empty or old data directory")
+    };
     let remedy = remedy![
         "to restore the lost writes, run ",
-        if is_latest { Action::RecoverNewest } else { Action::RecoverFarthest },
-        "\n  Cause: etcd was started with an empty or old data directory.\n  If you started etcd \
-         with that data on purpose, keep it and back it up: ",
+        restore,
+        "\n  Cause: ",
+        cause,
+        ".\n  If you started etcd with that data on purpose, keep it and back it up: ",
         Action::KeepData
     ];
     let point = format!("{place}@{}:{last}", end.timeline);
@@ -267,7 +320,9 @@ fn inconsistencies(archive: &ArchiveFacts) -> Vec<Finding> {
         ];
         add(FindingKind::WitnessesDiffer, message, remedy);
     }
-    if let Some(((live, archived), (newest, _))) = archive.other_cluster.zip(archive.newest) {
+    if let Some(((live, archived), (newest, _))) = archive.other_cluster.zip(archive.newest)
+        && archive.lost_writes.is_none()
+    {
         let message = format!(
             "the running cluster {live} has no backup in {place} yet. The newest restore point \
              there is from a different cluster ({archived}, revision {newest})"
@@ -354,8 +409,11 @@ mod tests {
         assert_eq!(names(&ArchiveFacts { newest: None, ..good.clone() }, None), ["NoBackup"]);
         let closed = ArchiveFacts { decrypt_error: Some(String::new()), ..good.clone() };
         assert_eq!(names(&closed, Some(49)), ["Encrypted", "WentBack"]);
+        let lost_writes =
+            Some(LostWrites { end: history_end(1, 50), is_restored: true, is_proven: true });
+        assert_eq!(names(&ArchiveFacts { lost_writes, ..restored }, Some(90)), ["WentBack"]);
         assert_eq!(
-            names(&ArchiveFacts { access_error: Some(String::new()), ..good }, None),
+            names(&ArchiveFacts { access_error: Some(Failure::refused("")), ..good }, None),
             ["ArchiveAway"]
         );
     }
