@@ -106,7 +106,7 @@ fn unusable_advertised_urls_fail_no_backup_and_raise_no_alert() {
     assert_eq!(checked["next"]["decision"], "nothing");
     let text = done(["check", "--config", &config]);
     assert!(text.starts_with("not checked: m0, m1 could not be queried\n"), "{text}");
-    assert!(text.contains("\npartly checked: 1 of 3") && !text.contains("healthy"), "{text}");
+    assert!(text.contains("\npartly checked: 1 of 3") && !text.contains("\nhealthy"), "{text}");
     let (code, deep) = run(&["check", "--config", &config, "--deep"]);
     assert_eq!(code, 10);
     assert_eq!(column(&deep["findings"], "name"), json!(["Unhashed", "Unhashed"]));

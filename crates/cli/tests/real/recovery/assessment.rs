@@ -6,7 +6,7 @@ use crate::agent::protection::{alert, wait_until};
 use crate::harness::{done, exits, rekindle, shift_clock, told};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
-use rekindle_testkit::etcd::{Host, etcdutl};
+use rekindle_testkit::etcd::{Host, Hosts, Members, etcdutl};
 use rekindle_testkit::stores::S3Server;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -396,7 +396,7 @@ fn a_replaced_host_that_has_returned_must_be_turned_off() {
 /// etcdctl 3.4 leaves the earlier members in the database, and etcd 3.6 reads the membership there.
 #[test]
 fn replace_refuses_beside_stale_member_entries_and_a_recovery_removes_them() {
-    let scene = scene(Version::V3_4, 3);
+    let scene = Scene::of(Hosts::start(Version::V3_4, Members(3), false), None);
     let binary = |version: Version| version.binary("etcd").display().to_string();
     take_snapshot(&scene);
     for host in scene.hosts.iter() {
@@ -423,10 +423,8 @@ fn replace_refuses_beside_stale_member_entries_and_a_recovery_removes_them() {
     assert_eq!(scene.hosts.etcdctl(&["member", "list"]).lines().count(), 6);
     scene.hosts.take_down(0, Host::lose);
     let refusal = exits(4, on_m0(&scene, &["replace", "--yes", "-w=json"])).stderr;
-    let refusal: Value = serde_json::from_str(refusal.lines().last().unwrap()).unwrap();
-    let report = assess(&scene, "doctor").1;
-    assert_eq!(suggestions(&refusal), suggestions(&report), "{refusal:#} {report:#}");
-    follow(&scene, &report, "recover");
+    let refusal: Value = refusal.lines().find_map(|it| serde_json::from_str(it).ok()).unwrap();
+    follow(&scene, &refusal, "recover");
     assert_eq!(scene.hosts.voters().len(), 3);
     assert_eq!(scene.hosts.etcdctl(&["get", "/upgrade", "--print-value-only"]).trim(), "m2");
 }

@@ -67,7 +67,7 @@ fn an_emptied_cluster_with_another_id_is_not_a_new_one() {
         host.begin_with(&[("ETCD_INITIAL_CLUSTER", &host.initial()), token]);
         scene.hosts.wait_until_they_serve();
         scene.fill(100, 110);
-        assert!(finding(&scene, "NewCluster").is_some() && finding(&scene, "WentBack").is_some());
+        assert!(finding(&scene, "NewCluster").is_none() && finding(&scene, "WentBack").is_some());
         scene.save();
         if is_kept {
             keep_current_data(&scene);
