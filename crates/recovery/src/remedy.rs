@@ -242,7 +242,7 @@ impl Action {
     }
 }
 
-/// The remedy for entries of earlier members, which an upgrade to etcd 3.6 can bring back. They exist only in
+/// The remedy for entries of earlier members, which an upgrade to etcd 3.6 can list again. They exist only in
 /// the database, so their removal makes every member panic, also after a restart.
 pub(crate) fn renew_member_list() -> Remedy {
     remedy![

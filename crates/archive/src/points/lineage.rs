@@ -19,7 +19,7 @@ use crate::plan::entry::BaseEntry;
 use rekindle_etcd::ClusterId;
 use std::collections::BTreeSet;
 
-/// The smallest revision bump that is told from an inexact raft index, which etcd 3.4 can save.
+/// A smaller difference may come from an inexact raft index, which etcd 3.4 can save.
 const MIN_BUMP: i128 = 100;
 
 /// The timelines of the clusters that are neither predecessors nor successors of that of `base`.

@@ -134,7 +134,7 @@ pub struct CurrentBackups {
     pub continued: Option<HistoryEnd>,
     /// The history that the running cluster's backups have left, unless a record has decided that.
     pub left: Option<HistoryEnd>,
-    /// Set if someone has restored the running cluster without Rekindle, and nobody has accepted that.
+    /// Set if someone has restored the running cluster without Rekindle, and no marker accepts that.
     pub unrecorded_restore: Option<UnrecordedRestore>,
     /// Why a restore of `latest` would be refused.
     pub ambiguity: Option<Ambiguity>,

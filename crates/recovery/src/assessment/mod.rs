@@ -200,8 +200,8 @@ fn answer_members(observed: &ObservedCluster) -> Answer {
     let rejection = observed.members.iter().find_map(ObservedMember::credentials_error);
     match (observed.describe_unasked(), rejection.filter(|_| has_tls)) {
         _ if serving.count() == 0 => Answer::unknown(NO_MEMBER),
-        (Some(unasked), Some(why)) => Answer::unknown(format!("{unasked}: {why}")),
-        (Some(unasked), None) => Answer::not_applicable(unasked),
+        (Some(unchecked), Some(why)) => Answer::unknown(format!("{unchecked}: {why}")),
+        (Some(unchecked), None) => Answer::not_applicable(unchecked),
         (None, _) => Answer::passed("no member has a confirmed problem"),
     }
 }

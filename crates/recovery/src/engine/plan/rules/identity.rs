@@ -41,7 +41,7 @@ pub(super) fn check(planner: Planner<'_>, draft: &Draft) -> Result<(), Stop> {
     Ok(())
 }
 
-/// After a restore with etcd 3.4, an upgrade can bring back the entries of the earlier members. etcd then
+/// After a restore with etcd 3.4, an upgrade can list the earlier members again. etcd then
 /// counts them, so that a change of the membership can cost the quorum.
 fn members_exist(planner: Planner<'_>) -> Result<(), Stop> {
     let cluster = &planner.survey.cluster;
