@@ -204,6 +204,19 @@ impl Health {
 }
 
 #[cfg(test)]
+impl Health {
+    /// Records a check in which every question has passed.
+    pub(crate) fn observe_healthy(&mut self, now: Timestamp) {
+        let answers = &mut self.report.assessment;
+        let Assessment { quorum, members, only_cluster, has_archived_writes, .. } = answers;
+        for answer in [quorum, members, only_cluster, has_archived_writes] {
+            *answer = Answer::passed("");
+        }
+        self.checked_at = Some(now);
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use rekindle_protocol::health::Decision;

@@ -5,6 +5,7 @@ pub mod activity;
 pub mod alert;
 pub mod awaited_log;
 pub mod cause;
+mod clock_steps;
 pub mod deletions;
 pub mod disk;
 pub mod evidence;
@@ -21,6 +22,7 @@ use crate::jobs::Job;
 use crate::jobs::records::{Outcome, Record};
 use activity::Activity;
 use alert::Alarm;
+use clock_steps::ClockReading;
 use health::Health;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
@@ -62,6 +64,8 @@ pub struct AgentState {
     pub max_lag: Duration,
     /// The setting `alerts.missedRuns`.
     pub missed_runs: u32,
+    /// The clocks when the state was last locked.
+    pub(crate) clocks: Option<ClockReading>,
 }
 
 /// Current state of one cluster.
@@ -77,7 +81,7 @@ pub struct ClusterState {
     pub disk: disk::DiskStatus,
     /// Recent gaps in the change log of each archive, by configured URL.
     pub gaps: BTreeMap<String, gaps::GapTracker>,
-    /// End time of the last pause.
+    /// Time of the last step of the clock, or of the end of the last pause.
     pub resumed_at: Option<Timestamp>,
     /// State of continuous backup. `None` if the cluster has no continuous backup.
     pub capture: Option<CaptureState>,
@@ -305,6 +309,7 @@ impl AgentState {
             http: Arc::default(),
             max_lag: rekindle_config::Alarms::default().behind.0,
             missed_runs: rekindle_config::Alarms::default().missed_runs,
+            clocks: None,
         }
     }
 }
@@ -657,9 +662,15 @@ impl SharedState {
         Self(Arc::new(Mutex::new(agent_state)))
     }
 
-    /// Locks the state.
+    /// Locks the state. Its times follow a step of the system clock before anyone reads or adds one.
     pub fn lock(&self) -> MutexGuard<'_, AgentState> {
-        self.0.lock()
+        let mut state = self.0.lock();
+        if let Some(clocks) = ClockReading::take()
+            && let Some(step) = state.clocks.replace(clocks).and_then(|it| clocks.step_since(it))
+        {
+            state.follow_clock_step(step, clocks.system);
+        }
+        state
     }
 
     /// Runs `access` on a cluster's state, which is created if it is missing.

@@ -215,13 +215,13 @@ impl Supervisor {
             self.stopping.retain(|ending| !ending.is_finished());
             self.start_missing_clusters();
             self.resume_after_disk_failure();
-            let now = records::now();
             // A removed cluster may have written to the shared state while it was stopping.
             let is_configured = |name: &String| self.config.cluster(Some(name)).is_some();
             self.shared.lock().clusters.retain(|name, _| is_configured(name));
             let files =
                 ConfigFiles { original: &self.options.config_path, copy: &self.child_config };
             let mut state = self.shared.lock();
+            let now = records::now();
             state.missed_runs = self.config.alarms.missed_runs;
             state.observe_outages(self.config.alarms.behind.0, now);
             let mut found = firing_alerts(&state, &self.config, files, now);

@@ -91,7 +91,7 @@ impl Catalog<'_> {
         }))
     }
 
-    fn may_have_forked(&self, cluster: ClusterId) -> Result<bool, Error> {
+    pub(super) fn may_have_forked(&self, cluster: ClusterId) -> Result<bool, Error> {
         let timelines = self.timelines_of(cluster);
         if timelines.len() < 2 || self.knows_histories() {
             return Ok(timelines.len() > 1);

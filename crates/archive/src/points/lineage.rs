@@ -11,7 +11,7 @@ use super::resolve::RETIRED_AFTER_MS;
 use super::standing::Standing;
 use super::view::END_OF_TIME;
 use crate::ancestry::peer_urls;
-use crate::catalog::history_record::HistoryEvent;
+use crate::catalog::history_record::{HistoryEvent, HistoryRecord};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
@@ -131,17 +131,28 @@ pub(super) fn unrecorded_restore(
             first_revision: after.revision().get(),
         }));
     }
-    if catalog.bases().iter().all(|base| base.cluster() == live.id)
-        || records.iter().any(|record| record.cluster == live.id)
+    let is_alone = catalog.bases().iter().all(|base| base.cluster() == live.id);
+    if (is_alone || records.iter().any(|record| record.cluster == live.id))
+        && !catalog.may_have_forked(live.id)?
     {
         return Ok(None);
     }
     let candidates = Candidates::of_histories(catalog, now)?;
     let standing = Standing::of_records(&candidates, records);
-    let own = candidates.of_cluster(live.id).next();
+    // A restore with the same members and token keeps the cluster ID.
+    let restored = candidates.of_cluster(live.id).filter(|history| history.is_restored).last();
+    let own = restored.or_else(|| candidates.of_cluster(live.id).next());
+    let is_recorded = |previous: &Candidate| {
+        let is_later = |it: &HistoryRecord| {
+            it.event != HistoryEvent::Start && it.time > previous.span.first_seen
+        };
+        let mut own_records = records.iter().filter(|record| record.cluster == live.id);
+        own_records.any(|record| previous.span.cluster != live.id || is_later(record))
+    };
     let earlier = candidates.all.iter().take_while(|other| Some(*other) != own);
     let previous = earlier.filter(|it| !standing.is_aside(it)).last().filter(|previous| {
         own.map_or(live.is_restored, |own| own.is_restored && !own.span.runs_beside(&previous.span))
+            && !is_recorded(previous)
             && !standing.is_given_up(previous)
             && !previous.span.is_silent(now, RETIRED_AFTER_MS)
     });

@@ -313,6 +313,22 @@ impl ArchiveReader {
             return Ok(Some(loss));
         }
         if facts.decrypt_error.is_some() {
+            // Without the private key, only the host that wrote a base backup knows its packs.
+            let base = usable_bases(catalog, current, None).max_by_key(|base| base.time());
+            let survey = opened.survey(None)?;
+            let mut missing = None;
+            for spool in host_spools(context, None) {
+                let needs = base.map(|base| opened.needs_of(base, &spool)).transpose()?;
+                missing = missing.or_else(|| needs?.find_missing(&survey.objects));
+            }
+            let end = usable_end(None)?;
+            if let Some(object) = missing {
+                facts.loss = Some(format!("the newest restore point lacks {object}"));
+                facts.newest = None;
+            } else if let Some((end, true)) = end {
+                facts.loss = Some(format!("the change log has a gap after revision {}", end.0));
+                facts.newest = Some(end);
+            }
             return Ok(None);
         }
         let latest = Selector::in_cluster(current.cluster, Position::Latest);

@@ -86,6 +86,7 @@ impl Agent {
             activity: None,
         };
         state.apply_line(status, now);
+        state.health.observe_healthy(now);
         state.archives.get_mut(ARCHIVE).unwrap().failure = None;
         // The cluster is idle, so its only restore point grows old.
         state.observe_base(ARCHIVE, 7, self.state.started_at, now);
@@ -124,6 +125,7 @@ impl Agent {
     fn fail(&mut self, is_writer: bool, now: Timestamp) {
         let (state, why) = (self.state.clusters.get_mut("prod").unwrap(), "connection refused");
         state.capture.as_mut().unwrap().last_contact = Some(now);
+        state.health.observe_healthy(now);
         let checks = state.checks.entry(ARCHIVE.to_owned()).or_default();
         checks.failure = Some(why.to_owned());
         checks.failing_since.get_or_insert(now);
@@ -176,7 +178,6 @@ heartbeat: {{url: 'http://127.0.0.1:1'}}
 clusters:
 - name: prod
   endpoints: ['127.0.0.1:1']
-  healthCheck: {{enabled: false}}
   archives: [{{url: '{ARCHIVE}', identityFiles: [/k], prune: {{}}, verify: {{}}, drill: {{}}, hostFiles: {{}}}}]
 ",
         directory.display())).unwrap()

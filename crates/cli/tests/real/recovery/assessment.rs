@@ -167,6 +167,47 @@ fn a_corrupt_archive_is_not_green_and_no_archive_is_no_question() {
 }
 
 #[test]
+fn a_deleted_pack_is_not_green_without_the_private_key() {
+    let scene = scene(Version::LATEST, 1);
+    let (url, key) = (scene.path("encrypted"), scene.path("key"));
+    done(["archive", "init", &url, "--generate-keys", &key]);
+    configure(&scene, Some(&json!({"url": url})), "", "");
+    scene.fill(0, 5);
+    done(on_m0(&scene, &["save", &url]));
+    assert_answer(&scene, 0, "readable", "passed");
+    done(Command::new("find").args([&url, "-name", "*.pack", "-delete"]));
+    assert_answer(&scene, 10, "readable", "failed");
+}
+
+#[test]
+fn a_step_of_the_clock_raises_no_alert_about_the_backups() {
+    let scene = scene(Version::LATEST, 1);
+    configure(&scene, None, "listen: 127.0.0.1:0", "capture: {flushInterval: 1s}");
+    let offset = scene.path("offset");
+    let set_offset = |seconds: i64| {
+        fs::write(scene.path("offset.new"), format!("{seconds:+}")).unwrap();
+        fs::rename(scene.path("offset.new"), &offset).unwrap();
+    };
+    set_offset(0);
+    let mut command = on_m0(&scene, &["agent"]);
+    shift_clock(&mut command, 0);
+    command.env_remove("FAKETIME").env("FAKETIME_TIMESTAMP_FILE", &offset);
+    command.env("FAKETIME_NO_CACHE", "1");
+    let mut agent = Guarding::run(command);
+    let address = agent.address();
+    wait_until(&address, is_green);
+    for seconds in [1200, 0, -1200, 0] {
+        set_offset(seconds);
+        scene.hosts.put("/step", &seconds.to_string());
+        let revision = scene.revision();
+        wait_until(&address, |view| {
+            assert!(is_green(view), "{seconds}: {view:#}");
+            view["newest"]["revision"] == revision
+        });
+    }
+}
+
+#[test]
 fn only_a_revision_in_the_archive_shows_that_the_writes_are_backed_up() {
     let scene = scene(Version::LATEST, 1);
     configure(&scene, None, "listen: 127.0.0.1:0", "capture: {flushInterval: 1s}");
@@ -239,16 +280,25 @@ fn the_agent_alerts_on_an_unknown_answer_and_still_restarts_its_member() {
 
 #[test]
 fn a_restore_by_hand_that_lost_writes_fails_until_the_user_decides() {
-    for (choice, keys) in [("--allow-history-loss", 8), ("recover", 12)] {
+    // With etcd's own token, the restored cluster has the ID of the original.
+    let choices = [("--allow-history-loss", 8), ("recover", 12)];
+    for (token, (choice, keys)) in
+        ["second", "etcd-cluster"].into_iter().flat_map(|token| choices.map(|it| (token, it)))
+    {
         let scene = scene(Version::LATEST, 1);
         take_snapshot(&scene);
         scene.fill(8, 12);
         scene.save();
-        restore_by_hand(&scene, scene.hosts.host(0), "second");
+        restore_by_hand(&scene, scene.hosts.host(0), token);
         assert_answer(&scene, 10, "hasArchivedWrites", "failed");
         // Neither its own backups nor a higher revision decide.
         scene.save();
+        let early = assert_answer(&scene, 10, "hasArchivedWrites", "failed");
         (0..9).for_each(|_| scene.hosts.put("/0", "later"));
+        // Neither side is newer, and the command must not succeed without restoring.
+        let mut words = suggestions(&early["findings"][0]).into_iter().flatten();
+        let point = words.find(|word| word.contains("archive@")).unwrap();
+        exits(4, scene.recover(&[&point, "--unless-newer", "--allow-healthy-cluster"]));
         scene.save();
         let report = assert_answer(&scene, 10, "hasArchivedWrites", "failed");
         let finding = &report["findings"][0];
@@ -303,13 +353,16 @@ fn restore_bumped(scene: &Scene, token: &str) {
 
 #[test]
 fn a_restore_by_hand_that_lost_nothing_is_green() {
-    for bumped_as in [None, Some("etcd-cluster"), Some("second")] {
+    for (token, is_bumped) in
+        ["second", "etcd-cluster"].into_iter().flat_map(|token| [(token, false), (token, true)])
+    {
         let scene = scene(Version::LATEST, 1);
         take_snapshot(&scene);
         scene.save();
-        match bumped_as {
-            Some(token) => restore_bumped(&scene, token),
-            None => restore_by_hand(&scene, scene.hosts.host(0), "second"),
+        if is_bumped {
+            restore_bumped(&scene, token);
+        } else {
+            restore_by_hand(&scene, scene.hosts.host(0), token);
         }
         scene.save();
         assert_answer(&scene, 0, "hasArchivedWrites", "passed");

@@ -125,11 +125,14 @@ fn the_rollback_of_a_recovery_is_no_loss() {
     let check = || {
         let words =
             ["check", "-w=json", "--config", &config, "--state", &state, "--failure-threshold=1"];
-        let report: Value =
-            serde_json::from_slice(&rekindle(words).output().unwrap().stdout).unwrap();
-        // No agent runs, so the newest writes may not be backed up.
+        let output = rekindle(words).output().unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(report["findings"], serde_json::json!([]));
-        assert_eq!(report["assessment"]["hasArchivedWrites"]["answer"], "passed");
+        // No agent runs, so nothing shows that the newest writes are backed up.
+        let mut open = report["assessment"].as_object().unwrap().clone();
+        open.retain(|_, it| it["answer"] != "passed");
+        assert_eq!(Vec::from_iter(open.keys()), ["backedUp"], "{report:#}");
+        assert_eq!(output.status.code(), Some(5));
     };
     done(scene.go_back("r1"));
     check();

@@ -134,12 +134,18 @@ fn describe_loss(finding: &Finding) -> Option<&'static str> {
 }
 
 /// Whether `finding` reports members that may need a repair. A member that rejects this client is
-/// running.
+/// running, and so is one of the silent members if the cluster's quorum needs it.
 fn is_outage(finding: &Finding, observed: &ObservedCluster) -> bool {
+    let voters = observed.members.iter().filter(|member| member.is_voter && member.is_listed());
+    let silent_member_votes = observed.members.iter().any(ObservedMember::is_serving)
+        && voters.clone().filter(|member| member.is_down()).count() * 2 >= voters.count();
+    let may_be_down = |member: &ObservedMember| {
+        member.is_down() && (!silent_member_votes || observed.proof(member).is_some())
+    };
     match finding.kind {
         FindingKind::NoQuorum => true,
         FindingKind::Unreached => rejection(observed).is_none(),
-        _ => member_down(finding, observed).is_some_and(ObservedMember::is_down),
+        _ => member_down(finding, observed).is_some_and(may_be_down),
     }
 }
 
@@ -229,6 +235,18 @@ mod tests {
         ] {
             let state = describe_cluster(&cluster(signs), is_only_member);
             assert!(state.contains(want), "{signs}: {state}");
+        }
+    }
+
+    #[test]
+    fn silent_members_need_no_recovery_if_the_quorum_includes_one_of_them() {
+        for (signs, want) in [("zzz", Action::Check), ("z-z", Action::Recover)] {
+            let mut observed = cluster(signs);
+            observed.members[0].probes[0].read = Ok(std::time::Duration::ZERO);
+            let down = Finding::new(FindingKind::Down, "", Action::Check);
+            let mut findings = [Finding { member: Some("m1".to_owned()), ..down }];
+            let cause = conclude(&mut findings, &observed, false, None).cause.unwrap();
+            assert_eq!(Vec::from_iter(cause.remedy.actions()), [want]);
         }
     }
 

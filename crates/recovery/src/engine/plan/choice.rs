@@ -266,6 +266,10 @@ impl Planner<'_> {
             return Ok(());
         }
         let (host, own) = (&survey.hosts[at], CopyId::Member(at));
+        // The user has asked for a proof that the host is newer. A resumed recovery has had it.
+        let needs_proof = goal.options.data.unless_newer
+            && goal.options.interrupted.id.is_none()
+            && goal.names_point;
         let mut is_given_up = false;
         if let Some((archived, evidence)) = backup.cluster.zip(host.evidence())
             && archived != evidence.cluster
@@ -274,6 +278,7 @@ impl Planner<'_> {
                 self.is_true(Question::Succeeded { cluster: evidence.cluster, by: None })?;
             // A restored cluster may lack the writes of its predecessor on purpose.
             if !is_succeeded
+                && !needs_proof
                 && host.facts().map_or(survey.cluster.is_restored, |data| !data.has_started_empty())
             {
                 return Ok(());
@@ -281,10 +286,6 @@ impl Planner<'_> {
             is_given_up = is_succeeded && !host.has_replaced(archived);
         }
         let name = self.copy_name(own);
-        // The user has asked for a proof that the host is newer. A resumed recovery has had it.
-        let needs_proof = goal.options.data.unless_newer
-            && goal.options.interrupted.id.is_none()
-            && goal.names_point;
         let was_available = survey.first_cluster.healthy().any(|it| host.has(&it.identity));
         let (reason, message) = match self.compare(own, CopyId::Backup)?.relation {
             Relation::Forked { .. } => {
