@@ -36,6 +36,7 @@ impl ClockReading {
 impl AgentState {
     /// Moves the observed times by `step`. `now` is the time after the step.
     pub(super) fn follow_clock_step(&mut self, step: SignedDuration, now: Timestamp) {
+        self.clock_step += step;
         let mut times = vec![&mut self.started_at];
         for state in self.clusters.values_mut() {
             // A paused machine sees a step too, and its backups are as old as the clock says. So a

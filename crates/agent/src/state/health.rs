@@ -131,7 +131,9 @@ impl Health {
         let answers = &report.assessment;
         let is_open =
             answers.quorum.outcome == Outcome::Passed && answers.first(Outcome::Unknown).is_some();
-        self.unknown_since = is_open.then(|| self.unknown_since.unwrap_or(now));
+        // A problem that has just ended may have prevented the answer.
+        let since = self.unknown_since.filter(|_| !self.is_recovering());
+        self.unknown_since = is_open.then(|| since.unwrap_or(now));
         self.report = report;
         self.checked_at = Some(now);
         self.is_ahead_of_alerts = true;
@@ -220,6 +222,21 @@ impl Health {
 mod tests {
     use super::*;
     use rekindle_protocol::health::Decision;
+
+    #[test]
+    fn an_answer_gets_the_full_time_after_the_problem_that_prevented_it() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let mut report = HealthReport::default();
+        report.assessment.quorum = Answer::passed("");
+        report.findings = vec![Finding { name: FindingKind::Unlisted, ..Finding::default() }];
+        let mut health = Health::default();
+        for (second, since) in [(1, 1), (2, 1), (3, 3), (4, 3)] {
+            report.findings.retain(|_| second < 3);
+            let thresholds = HealthThresholds { failure: 1, success: 2 };
+            health.apply_report(report.clone(), at(second), thresholds);
+            assert_eq!(health.unknown_since, Some(at(since)));
+        }
+    }
 
     #[test]
     fn single_check_neither_confirms_nor_resolves() {

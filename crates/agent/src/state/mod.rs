@@ -66,6 +66,8 @@ pub struct AgentState {
     pub missed_runs: u32,
     /// The clocks when the state was last locked.
     pub(crate) clocks: Option<ClockReading>,
+    /// The sum of the steps of the system clock that the sent notifications have not followed yet.
+    pub(crate) clock_step: SignedDuration,
 }
 
 /// Current state of one cluster.
@@ -310,6 +312,7 @@ impl AgentState {
             max_lag: rekindle_config::Alarms::default().behind.0,
             missed_runs: rekindle_config::Alarms::default().missed_runs,
             clocks: None,
+            clock_step: SignedDuration::ZERO,
         }
     }
 }

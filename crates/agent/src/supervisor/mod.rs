@@ -222,6 +222,7 @@ impl Supervisor {
                 ConfigFiles { original: &self.options.config_path, copy: &self.child_config };
             let mut state = self.shared.lock();
             let now = records::now();
+            self.notifier.follow_clock_step(std::mem::take(&mut state.clock_step));
             state.missed_runs = self.config.alarms.missed_runs;
             state.observe_outages(self.config.alarms.behind.0, now);
             let mut found = firing_alerts(&state, &self.config, files, now);

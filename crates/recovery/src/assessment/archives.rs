@@ -103,6 +103,8 @@ impl ArchiveReader {
 
     /// Reads all archives at once. An error or a timeout becomes a fact about its archive.
     pub(super) fn read_all(&self, calls: &CallRunner, client: Option<&Client>) -> Vec<Inspected> {
+        let available = client.and_then(|client| self.of_available_members(client));
+        let client = available.as_ref().or(client);
         let start = |archive: &rekindle_config::Archive| {
             let ((on_open, opened), (on_end, ended)) = (oneshot::channel(), oneshot::channel());
             let (reader, client) = (self.clone(), client.map(Client::disconnected));
@@ -132,6 +134,14 @@ impl ArchiveReader {
                     .unwrap_or_else(|it| inaccessible(&place, it))
             };
         reads.into_iter().map(finish).collect()
+    }
+
+    /// A client for the members that have served a read. The configured endpoint may be down.
+    fn of_available_members(&self, client: &Client) -> Option<Client> {
+        let members = self.observed.members.iter().filter(|it| it.is_listed() && it.is_serving());
+        let urls = Vec::from_iter(members.filter_map(|it| Some(&it.best_probe()?.endpoint)));
+        let all = client.with_more(urls.iter().copied()).ok()?;
+        all.only(|endpoint| urls.contains(&&endpoint.to_string())).ok()
     }
 
     fn alerts(&self) -> Alarms {

@@ -225,6 +225,11 @@ impl Notifier {
         }
     }
 
+    /// Moves the times of the sent notifications by a step of the clock, so that none is repeated.
+    pub(crate) fn follow_clock_step(&mut self, step: SignedDuration) {
+        self.receivers.iter_mut().for_each(|receiver| receiver.tracker.follow_clock_step(step));
+    }
+
     fn collect_attempts(&mut self) {
         for index in 0..self.receivers.len() {
             let resolved = self.receivers[index].collect_attempts(&self.log);

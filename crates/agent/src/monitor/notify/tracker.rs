@@ -96,6 +96,17 @@ impl Tracker {
         }
     }
 
+    /// Moves the times of the firing alerts by a step of the clock.
+    pub(super) fn follow_clock_step(&mut self, step: SignedDuration) {
+        let of_alerts = self.firing.values_mut().flat_map(|(alarm, sent)| {
+            let outage = alarm.cause.as_mut().and_then(|cause| cause.outage.as_mut());
+            sent.iter_mut().chain(outage.map(|outage| &mut outage.since))
+        });
+        for time in of_alerts.chain(self.outdated_since.values_mut()) {
+            *time = time.saturating_add(step).unwrap_or(*time);
+        }
+    }
+
     /// Records that a resolution was delivered or has expired.
     pub(super) fn finish(&mut self, resolution: &Notification) {
         if self.resolving.get(&resolution.id) == Some(resolution) {
@@ -260,6 +271,16 @@ pub(super) mod tests {
         expires_alerts: true,
         groups_causes: false,
     };
+
+    #[test]
+    fn a_step_of_the_clock_repeats_no_notification() {
+        for step in [-600, 600] {
+            let mut tracker = Tracker::default();
+            assert_eq!(tracker.update(&[alarm("a")], |_| false, PLAIN, at(0)).len(), 1);
+            tracker.follow_clock_step(SignedDuration::from_secs(step));
+            assert_eq!(tracker.update(&[alarm("a")], |_| false, PLAIN, at(step + 1)), []);
+        }
+    }
 
     /// Each step is a time, the alerts and the expected notifications. `a` is a warning and `A` the
     /// same alert when critical. `?` means that missing alerts are undecided.

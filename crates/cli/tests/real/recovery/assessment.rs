@@ -279,6 +279,20 @@ fn the_agent_alerts_on_an_unknown_answer_and_still_restarts_its_member() {
 }
 
 #[test]
+fn the_writes_are_compared_through_another_member_if_the_own_one_is_down() {
+    let scene = scene(Version::LATEST, 3);
+    scene.fill(0, 5);
+    scene.save();
+    let state = format!("--state={}", scene.path("check.json"));
+    let words = ["check", "-w=json", &state, "--failure-threshold=1"];
+    done(on_m0(&scene, &words));
+    scene.hosts.move_leader(0);
+    scene.hosts.take_down(0, Host::end);
+    let report: Value = serde_json::from_str(&exits(10, on_m0(&scene, &words)).stdout).unwrap();
+    assert_eq!(report["assessment"]["hasArchivedWrites"]["answer"], "passed", "{report:#}");
+}
+
+#[test]
 fn a_restore_by_hand_that_lost_writes_fails_until_the_user_decides() {
     // With etcd's own token, the restored cluster has the ID of the original.
     let choices = [("--allow-history-loss", 8), ("recover", 12)];
