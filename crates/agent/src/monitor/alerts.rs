@@ -418,7 +418,16 @@ impl AlertEvaluator<'_> {
     fn check_job(&mut self, name: &str, job: &JobState, state: &ClusterState) {
         // Another agent may have succeeded since a failure from before this agent's start.
         let is_current = |last: &Record| !job.awaits_shared_runs || Some(last.ended) >= job.since;
-        if let Some((since, last)) = job.failing.as_ref().filter(|(_, last)| is_current(last)) {
+        // Another agent may suspend its prune for a loss that this one already knows to be repaired.
+        let archive = state.cluster.as_ref().and_then(|cluster| cluster.archive(&job.location));
+        let is_repaired = |last: &Record| {
+            name.starts_with("prune-")
+                && last.failure.as_ref().is_some_and(|it| it.kind == FailureKind::CorruptArchive)
+                && last.outcome == Outcome::Refused
+                && archive.is_some_and(|archive| state.data_loss_since(archive).is_none())
+        };
+        let failing = job.failing.as_ref().filter(|(_, it)| is_current(it) && !is_repaired(it));
+        if let Some((since, last)) = failing {
             let reason = last.reason.as_deref().unwrap_or("no error message was printed");
             let why = split_remedy(reason).0;
             let verb = match last.outcome {

@@ -44,6 +44,12 @@ impl AgentState {
             state.resumed_at = Some(now);
             for job in state.jobs.values_mut() {
                 job.last_success = job.last_success.map(|at| at.min(now));
+                // A run in the future would hide the results of the next ones.
+                job.last_run = job.last_run.take().map(|run| run.not_later_than(now));
+                job.failing = job
+                    .failing
+                    .take()
+                    .map(|(since, run)| (since.min(now), run.not_later_than(now)));
             }
             state.collect_observed_times(&mut times);
         }
@@ -91,5 +97,29 @@ impl ClusterState {
             optional.extend([Some(&mut outage.since), outage.until.as_mut()]);
         }
         times.extend(optional.into_iter().flatten());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::records::{AgentIdentity, JobRun, Outcome, Record};
+    use crate::state::JobState;
+
+    #[test]
+    fn a_failure_from_a_clock_that_was_ahead_ends_with_the_next_success() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let run = |second, outcome| {
+            let run = JobRun { cluster: "a".into(), job: "j".into(), slot: at(second), attempt: 1 };
+            let agent = AgentIdentity { id: "id".into(), host: "host".into() };
+            Record::new(&run, &agent, at(second), at(second), outcome)
+        };
+        let (mut agent, mut job) = (AgentState::new(at(0)), JobState::default());
+        job.apply_record(run(700, Outcome::Refused), true);
+        agent.clusters.entry("a".into()).or_default().jobs.insert("j".into(), job);
+        agent.follow_clock_step(SignedDuration::from_secs(-600), at(101));
+        let mut job = agent.clusters["a"].jobs["j"].clone();
+        job.apply_record(run(102, Outcome::Done), true);
+        assert_eq!(job.failing, None);
     }
 }

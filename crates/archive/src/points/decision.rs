@@ -190,10 +190,12 @@ impl RecordPlan<'_> {
         let all = &self.candidates.all;
         let earlier: Vec<_> = all.iter().take_while(|history| *history != kept).collect();
         let is_recorded_restore = kept.is_restored && self.standing.is_recorded(kept);
+        let misdated = self.candidates.misdated_predecessor(kept).filter(|_| !is_recorded_restore);
         let displaced = all.iter().filter(|history| {
             let has_ended = !is_recorded_restore && !history.span.runs_beside(&kept.span);
-            let is_left = earlier.contains(history)
-                && (history.span.cluster == kept.span.cluster || has_ended)
+            let is_earlier = earlier.contains(history)
+                && (history.span.cluster == kept.span.cluster || has_ended);
+            let is_left = (is_earlier || misdated == Some(history))
                 && !self.standing.is_given_up(history)
                 && !self.standing.is_aside(history);
             is_left || self.are_rivals(kept, history)

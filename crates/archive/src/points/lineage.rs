@@ -152,7 +152,11 @@ pub(super) fn unrecorded_restore(
     let earlier = candidates.all.iter().take_while(|other| Some(*other) != own);
     let previous = earlier.filter(|it| !standing.is_aside(it)).last().filter(|previous| {
         own.map_or(live.is_restored, |own| own.is_restored && !own.span.runs_beside(&previous.span))
-            && !is_recorded(previous)
+    });
+    let misdated = own.and_then(|own| candidates.misdated_predecessor(own));
+    let previous = misdated.or(previous).filter(|previous| {
+        !is_recorded(previous)
+            && !standing.is_aside(previous)
             && !standing.is_given_up(previous)
             && !previous.span.is_silent(now, RETIRED_AFTER_MS)
     });
@@ -162,6 +166,19 @@ pub(super) fn unrecorded_restore(
         peer_urls: candidates.peer_urls(previous),
         first_revision: first.map_or(live.revision, |base| base.revision().get()),
     }))
+}
+
+impl Candidates<'_> {
+    /// The history that a `restored` one has followed on the same hosts, although a wrong clock shows
+    /// them side by side.
+    pub(super) fn misdated_predecessor(&self, restored: &Candidate) -> Option<&Candidate> {
+        self.all.iter().rfind(|other| {
+            restored.is_restored
+                && restored.span.runs_beside(&other.span)
+                && other.span.last_active < restored.span.last_active
+                && self.share_hosts(other, restored) == Some(true)
+        })
+    }
 }
 
 /// The base backups before and after a recent restore that has kept the cluster's ID and has bumped its

@@ -323,6 +323,23 @@ fn a_restore_by_hand_that_lost_writes_fails_until_the_user_decides() {
     }
 }
 
+#[test]
+fn a_wrong_clock_does_not_hide_a_restore_by_hand() {
+    let scene = scene(Version::LATEST, 1);
+    take_snapshot(&scene);
+    scene.fill(8, 12);
+    scene.save();
+    restore_by_hand(&scene, scene.hosts.host(0), "second");
+    let mut save = on_m0(&scene, &["save", &scene.path("archive")]);
+    shift_clock(&mut save, -1);
+    done(save);
+    (0..9).for_each(|_| scene.hosts.put("/0", "later"));
+    scene.save();
+    let report = assert_answer(&scene, 10, "hasArchivedWrites", "failed");
+    follow(&scene, &report["findings"][0], "--allow-history-loss");
+    assert_answer(&scene, 0, "hasArchivedWrites", "passed");
+}
+
 /// A bump compacts the history, and a key that clients keep writing proves nothing.
 #[test]
 fn a_bumped_restore_by_hand_fails_until_the_user_decides() {

@@ -304,8 +304,12 @@ impl<'a> Observer<'a> {
 
     fn chat_count(&self, host: usize) -> ChatCount {
         let inbox = self.receivers.inbox(host);
+        // A restore by hand can stop the cluster for longer than `MAX_LAG`, which is another cause.
+        let was_stopped = self.expected.contains(&RESTORED_WARNING);
         let counts = |message: &&ChatMessage| {
+            let is_of_stop = was_stopped && message.title.contains("Archive lags");
             !message.is_about_clock()
+                && !is_of_stop
                 && !self.expected.iter().any(|name| message.title.contains(name))
         };
         ChatCount::of(inbox.messages.iter().filter(counts))
