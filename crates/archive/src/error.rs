@@ -424,6 +424,12 @@ impl Error {
         }
     }
 
+    /// Whether the object is in cold storage. Like a corrupt one, it cannot serve as evidence, and must
+    /// not block a restore point that does not need it.
+    pub fn is_cold(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_cold())
+    }
+
     /// Converts a failure to read an object that a base backup depends on.
     pub(crate) fn from_read_error(error: StoreError) -> Self {
         match error.kind {

@@ -41,6 +41,16 @@ impl BaseNeeds {
         })
     }
 
+    /// An object that it needs, and that `archive` has found to be in cold storage.
+    pub fn find_cold(&self, archive: &Archive, timelines: &[ListedObject]) -> Option<String> {
+        let inventory = Inventory::from_listing(timelines.iter().cloned());
+        let slices = self.parts.iter().filter(|part| matches!(part.kind, PartKind::Log { .. }));
+        let slices = slices.filter_map(|part| inventory.cover(part).ok()).flatten();
+        let segments = slices.map(|slice| slice.segment.name.clone());
+        let mut needed = segments.chain(self.packs()).chain([self.base.clone()]);
+        needed.find(|name| archive.store().is_cold(name))
+    }
+
     fn packs(&self) -> BTreeSet<String> {
         let pack = |part: &Part| match part.kind {
             PartKind::Pack { id, .. } => Some(names::pack(part.timeline, id)),

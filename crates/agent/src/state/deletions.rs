@@ -14,6 +14,8 @@ pub struct Deletions {
     pub intact_at: Option<i64>,
     /// Whether the last listing lacked an object that the newest restore point needs.
     pub lacks_objects: bool,
+    /// Whether the newest restore point needs an object in cold storage. That is no loss.
+    pub is_cold: bool,
     /// Whether small files are missing that may be written back.
     pub lacks_files: bool,
     /// Whether something is missing, and someone may still be deleting the archive.

@@ -177,6 +177,9 @@ impl ClusterState {
                 return Err(Some(since));
             }
             let listing = listing.filter(|listing| listing.points.is_some()).ok_or(None)?;
+            if listing.deletions.is_cold {
+                return Err(listing.incomplete_since);
+            }
             let is_starting =
                 |it: &super::CaptureState| it.last_contact.is_none() && !it.is_silent(now);
             if self.capture.as_ref().is_some_and(is_starting) {

@@ -75,7 +75,8 @@ impl Target<'_> {
 }
 
 impl DeletionWatch {
-    /// Checks everything that the newest restore point needs. Returns whether it lacks data.
+    /// Checks everything that the newest restore point needs. Returns whether it lacks data, or
+    /// needs objects in cold storage.
     pub(super) fn check(
         &mut self,
         target: Target<'_>,
@@ -97,14 +98,23 @@ impl DeletionWatch {
         target.update(|it| it.lacks_objects = lacks_objects || !missing_files.is_empty());
         let lacks_data =
             has_hole || lacks_objects || newest.is_some() && listing.newest_base.is_none();
+        let cold = newest.and_then(|needs| needs.find_cold(archive, &survey.objects));
+        let was_cold = target.update(|it| std::mem::replace(&mut it.is_cold, cold.is_some()));
+        if let Some(name) = cold.as_ref().filter(|_| !was_cold) {
+            target.warn(&format!(
+                "the newest backup needs {name}, which a lifecycle rule has moved to cold storage. \
+                 The next base backup will be a full one"
+            ));
+        }
         if lacks_data {
             self.record_loss(target, archive);
         }
         self.heal(target, (archive, survey), &missing_files, lacks_data)?;
+        let is_intact = !lacks_data && missing_files.is_empty() && cold.is_none();
         let probes = self.newest.iter().flat_map(|(_, probes)| probes);
-        let probes = probes.filter(|_| !lacks_data && missing_files.is_empty()).cloned().collect();
+        let probes = probes.filter(|_| is_intact).cloned().collect();
         target.update(|it| (it.probes, it.has_failed_probe) = (probes, false));
-        Ok(lacks_data)
+        Ok(lacks_data || cold.is_some())
     }
 
     /// Checks an archive that cannot be opened. If neither `archive.json` nor a copy of it is left,
@@ -201,6 +211,9 @@ impl DeletionWatch {
                 self.remaining.iter_mut().for_each(|it| it.missing_files.clear());
                 let names = missing_files.join(", ");
                 target.warn(&format!("something else has deleted files. Wrote back {names}"));
+                // The cleanup may have deleted what only an older restore point needs.
+                self.record_loss(target, archive);
+                self.recorded = None;
                 if let Ok(history) = archive.verification_history() {
                     context.with_state(|state| state.apply_verifications(config, &history));
                 }

@@ -46,7 +46,7 @@ impl EarlyBase {
         let request = JobRequest { asked: now(), job: Some(job.clone()), ..JobRequest::default() };
         if is_own && request.submit(&context.directory).is_ok() {
             let text = format!(
-                "taking a base backup now, because archive {} has lost files",
+                "taking a base backup now, because archive {} lacks readable files",
                 archive.place
             );
             context.log(Level::Warning, Some(&job), text);

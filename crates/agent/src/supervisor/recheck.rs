@@ -240,7 +240,7 @@ impl ArchiveWatcher<'_> {
     }
 
     /// Asks for the oldest object that the newest restore point needs, which a cleanup by age deletes
-    /// first. Also asks for `others` of the oldest objects of other kinds, in turn. If one is gone,
+    /// first. Also asks for `others` of the oldest objects of other kinds, in turn. If one is gone or cold,
     /// the archive is listed again.
     fn probe(&mut self, archive: &Archive, others: usize) -> Result<(), String> {
         let (context, place) = (self.context, &self.config.place);
@@ -254,7 +254,11 @@ impl ArchiveWatcher<'_> {
         let rest = rest.iter().cycle().skip(start).take(others.min(rest.len()));
         for name in [oldest].into_iter().chain(rest) {
             let found = archive.store().modified(name);
-            if !found.as_ref().is_err_and(|it| it.kind == StoreErrorKind::NotFound) {
+            let is_gone = found.as_ref().is_err_and(|it| it.kind == StoreErrorKind::NotFound);
+            // The copies of `archive.json` and the keys are as young as the newest base backup.
+            let is_cold =
+                super::restarts::timeline_of(name).is_some() && archive.store().is_cold(name);
+            if !is_gone && !is_cold {
                 self.unless_stopped(found)?;
                 continue;
             }

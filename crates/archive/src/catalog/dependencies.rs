@@ -11,8 +11,8 @@ use crate::names;
 use crate::store::{ListedObject, StoreErrorKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first object or log revision that a base backup's parts need and that is missing or has the
-/// wrong size.
+/// The first object or log revision that a base backup's parts need and that is missing, has the
+/// wrong size or is in cold storage.
 pub(crate) fn find_missing(archive: &Archive, parts: &[Part]) -> Result<Option<String>, Error> {
     let inventory = archive.inventory(parts.iter().map(|part| part.timeline))?;
     find_missing_in(archive, &inventory, parts)
@@ -29,7 +29,8 @@ pub(crate) fn find_missing_in(
         match part.kind {
             PartKind::Pack { id, .. } => {
                 let name = names::pack(part.timeline, id);
-                if inventory.packs.get(&name) != Some(&part.bytes) {
+                if inventory.packs.get(&name) != Some(&part.bytes) || archive.store().is_cold(&name)
+                {
                     return Ok(Some(name));
                 }
             }
@@ -47,12 +48,14 @@ pub(crate) fn find_missing_in(
     for (found, start) in segments.into_iter().zip(starts) {
         let name = archive.store().full_name(&found.name);
         let start = match start {
-            Err(error) if error.kind == StoreErrorKind::NotFound => return Ok(Some(found.name)),
+            Err(error) if error.kind == StoreErrorKind::NotFound || error.is_cold() => {
+                return Ok(Some(found.name));
+            }
             start => start?,
         };
         let header = object::parse(archive, &name, ObjectKind::Segment, &start);
         let size = header.map(|it| (it.size() as u64).saturating_add(it.body_bytes));
-        if size.ok() != Some(found.bytes) {
+        if size.ok() != Some(found.bytes) || archive.store().is_cold(&found.name) {
             return Ok(Some(found.name));
         }
     }

@@ -116,11 +116,15 @@ impl Archive {
             listed => listed?,
         };
         listed.retain(|found| names::is_history_record(&found.name));
-        let contents = self.store().read_starts(listed.clone(), MAX_JSON_BYTES);
+        let contents = self.store().read_each(&listed, MAX_JSON_BYTES);
         for (found, bytes) in listed.iter().zip(contents) {
             let bytes = match bytes {
                 Err(error) if error.kind == StoreErrorKind::NotFound => continue,
-                Err(error) if !error.is_read_refused() => return Err(error.into()),
+                Err(error)
+                    if !error.is_read_refused() && error.kind != StoreErrorKind::TooLarge =>
+                {
+                    return Err(error.into());
+                }
                 bytes => bytes.map_err(Error::from),
             };
             match bytes.and_then(|bytes| self.parse_history_record(&found.name, &bytes)) {
@@ -202,6 +206,11 @@ impl Archive {
             (_, Some(_)) => Err(Error::WrongSignature { object }),
         }
     }
+}
+
+/// Whether `bytes` match the digest in the name of a record.
+pub(super) fn matches_name(name: &str, bytes: &[u8]) -> bool {
+    record_name(verify_statement(name, bytes).map_or(bytes, |(_, message)| message)) == name
 }
 
 /// The object name of a record. It has a digest of the contents, so that any corruption shows.

@@ -45,7 +45,7 @@ pub struct Archive {
     keys: Arc<Keys>,
     /// See [`Self::with_cached_listing`].
     cached: Option<Arc<CachedListing>>,
-    /// Whether `archive.json` was missing, so that a copy of it was read.
+    /// Whether `archive.json` was missing or unreadable, so that a copy of it was read.
     is_from_copy: bool,
 }
 
@@ -69,10 +69,11 @@ struct ArchiveFile {
 
 impl ArchiveFile {
     /// Like [`Self::read`], but also lists the copies of the small files, and returns the store that
-    /// uses them. The flag is set if the original is missing.
+    /// uses them. The flag is set if the original cannot be used.
     fn read_or_copy(store: Store) -> Result<(Store, Self, ArchiveId, bool), Error> {
         let original = match Self::read(&store.without_copies()) {
-            Err(Error::NoArchive { .. }) => None,
+            Err(Error::NoArchive { .. } | Error::Json { .. }) => None,
+            Err(Error::Store(error)) if error.is_cold() => None,
             read => Some(read?),
         };
         let copies = Copies::list(&store).or_else(|error| {
@@ -81,7 +82,8 @@ impl ArchiveFile {
             let may_pass = matches!(error.kind, Throttled | Unavailable | Unreachable);
             if may_pass { Err(error) } else { Ok(Copies::default()) }
         })?;
-        let (store, is_from_copy) = (store.with_copies(copies), original.is_none());
+        let (store, is_from_copy) =
+            (store.with_copies(copies, small_files::is_well_formed), original.is_none());
         let (file, id) = original.map_or_else(|| Self::read(&store), Ok)?;
         Ok((store, file, id, is_from_copy))
     }
@@ -521,7 +523,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Whether `archive.json` was missing when the archive was opened, so that its copy was read.
+    /// Whether `archive.json` was missing or unreadable when the archive was opened, so that its copy was read.
     pub fn lacks_archive_json(&self) -> bool {
         self.is_from_copy
     }

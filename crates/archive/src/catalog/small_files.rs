@@ -1,4 +1,4 @@
-//! Keeps young copies of the small files that restore points need, and writes missing ones back.
+//! Keeps young copies of the small files that restore points need, and writes missing and corrupt ones back.
 //!
 //! The small files are `archive.json`, the keys, each `timeline.json` and the history records. Each
 //! base backup gets copies that are no older than its data, so no cleanup by age can delete them and
@@ -28,10 +28,37 @@ pub fn is_archive_directory(path: &Path) -> bool {
     path.join(names::ARCHIVE).exists() || copies.any(|it| it.path().join(names::ARCHIVE).exists())
 }
 
+/// See [`crate::store::Store::with_copies`].
+pub(super) fn is_well_formed(name: &str, bytes: &[u8]) -> bool {
+    match names::parse_key(name) {
+        Some(KeyName::Secret(..)) => keys::check_key_file(name, bytes).is_ok(),
+        _ if names::is_history_record(name) => super::history_record::matches_name(name, bytes),
+        _ => serde_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok(),
+    }
+}
+
 impl Archive {
     /// This archive with the copies that exist now.
     fn with_current_copies(&self) -> Result<Self, Error> {
-        Ok(self.with_store(self.store.clone().with_copies(Copies::list(&self.store)?)))
+        Ok(self.with_copies(Copies::list(&self.store)?))
+    }
+
+    fn with_copies(&self, copies: Copies) -> Self {
+        self.with_store(self.store.clone().with_copies(copies, is_well_formed))
+    }
+
+    /// Overwrites the corrupt originals of `files`, which this handle has read. Returns their number.
+    fn replace_corrupt(&self, files: &SmallFiles) -> Result<usize, Error> {
+        let names = self.store.corrupt_originals();
+        let corrupt: Vec<_> = files.in_order().filter(|(name, _)| names.contains(*name)).collect();
+        for (name, bytes) in &corrupt {
+            self.store.replace(name, Bytes::clone(bytes))?;
+            tracing::warn!(
+                "replaced the corrupt file {} with its copy",
+                self.store.full_name(name)
+            );
+        }
+        Ok(corrupt.len())
     }
 
     /// The names of the small files, with the files of these timelines only.
@@ -100,7 +127,7 @@ impl Archive {
         timelines.retain(|it| own.is_none() || copies.of(&names::timeline(*it)).is_empty());
         timelines.extend(own);
         let number = copies.next_number();
-        let archive = self.with_store(self.store.clone().with_copies(copies));
+        let archive = self.with_copies(copies);
         let files = archive.read_small_files(&timelines, &SmallFiles::default())?;
         // Without `archive.json`, the archive has been deleted.
         if files.0.contains_key(names::ARCHIVE) {
@@ -108,7 +135,7 @@ impl Archive {
                 self.store.create(&names::copy(number, name), bytes.to_vec())?;
             }
         }
-        Ok(())
+        archive.replace_corrupt(&files).map(drop)
     }
 
     fn timelines_with_bases(&self) -> Result<BTreeSet<TimelineId>, Error> {
@@ -149,14 +176,15 @@ impl Archive {
         if missing.is_empty() { Ok(()) } else { self.save_file_deletion() }
     }
 
-    /// Writes back the missing small files that have a copy, and returns their number.
+    /// Writes back the missing and corrupt small files that have a copy, and returns their number.
     pub fn write_back_from_copies(&self) -> Result<usize, Error> {
         let archive = self.with_current_copies()?;
         let files =
             archive.read_small_files(&self.timelines_with_bases()?, &SmallFiles::default())?;
         let listed = self.store.without_copies().list(names::TIMELINES)?;
         let missing = self.missing_small_files(&files, &listed)?;
-        self.write_back(&files, &missing).map(|()| missing.len())
+        self.write_back(&files, &missing)?;
+        Ok(missing.len() + archive.replace_corrupt(&files)?)
     }
 
     /// The copies that a prune deletes: all but the newest of each file, and those of revoked key

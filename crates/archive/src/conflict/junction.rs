@@ -125,6 +125,7 @@ impl TimelineChecker<'_> {
 fn is_transient(error: &Error) -> bool {
     matches!(error, Error::Store(_) | Error::Interrupted | Error::Os { .. } | Error::Panicked)
         && !error.is_corrupt_or_missing()
+        && !error.is_cold()
 }
 
 /// Splits a range so that each of `starts` that falls inside it begins a new range.

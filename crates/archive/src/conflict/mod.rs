@@ -87,11 +87,10 @@ impl ConsistencyReport {
     /// Fails if a comparison was skipped because the store did not answer: a retry may let the
     /// comparison run.
     fn fail_on_store_error(mut self) -> Result<Self, Error> {
-        let failed = self.not_compared.iter_mut().find_map(|skipped| {
-            skipped
-                .error
-                .take_if(|error| matches!(error, Error::Store(_)) && !error.is_corrupt_or_missing())
-        });
+        let may_pass = |error: &mut Error| {
+            matches!(error, Error::Store(_)) && !error.is_corrupt_or_missing() && !error.is_cold()
+        };
+        let failed = self.not_compared.iter_mut().find_map(|it| it.error.take_if(may_pass));
         failed.map_or(Ok(self), Err)
     }
 }

@@ -141,7 +141,9 @@ impl Archive {
         for header in headers(self, &new) {
             match header {
                 Ok(header) => activity.written_at = activity.written_at.max(header.facts.ended_at),
-                Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
+                Err(Error::Store(error))
+                    if error.kind != StoreErrorKind::NotFound && !error.is_cold() =>
+                {
                     return Err(error.into());
                 }
                 // A heartbeat may have been replaced since the listing.

@@ -130,7 +130,7 @@ impl Archive {
         for (segment, header) in segments.iter().zip(log_tail::headers(self, &segments)) {
             let facts = match header {
                 Ok(header) => header.facts,
-                Err(Error::Store(error)) => return Err(error.into()),
+                Err(Error::Store(error)) if !error.is_cold() => return Err(error.into()),
                 Err(_) => break,
             };
             let Some(pieces) = log.entries_covering(segment.first, segment.last) else { break };

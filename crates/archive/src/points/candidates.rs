@@ -348,7 +348,7 @@ fn read_candidate(
     for (timeline, base) in newest {
         let log = catalog.log_after(base)?;
         let newest = match log.last_header() {
-            Err(error @ Error::Store(_)) => return Err(error),
+            Err(error @ Error::Store(_)) if !error.is_cold() => return Err(error),
             // Corrupt data of one cluster must not block the restore of another.
             newest => newest.ok().flatten(),
         };

@@ -34,7 +34,7 @@ impl Archive {
                     Err(Error::Store(fault)) if fault.kind == StoreErrorKind::NotFound => {
                         has_vanished = true;
                     }
-                    Err(error) if error.is_corrupt_or_missing() => {}
+                    Err(error) if error.is_corrupt_or_missing() || error.is_cold() => {}
                     Err(error) => return Err(error),
                 }
             }

@@ -103,7 +103,7 @@ fn open(archive: &Archive, segment: &SegmentEntry) -> Result<Option<ComparedSegm
 
 fn ignore_corrupt<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
-        Err(Error::Store(error)) => Err(error.into()),
+        Err(Error::Store(error)) if !error.is_cold() => Err(error.into()),
         read => Ok(read.ok()),
     }
 }

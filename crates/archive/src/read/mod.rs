@@ -351,7 +351,8 @@ pub fn objects_to_read(
 /// Checks that the packs of a base backup are listed, and that the change log has its log ranges.
 ///
 /// # Errors
-/// [`Error::Missing`], [`Error::LogMissing`]; [`Error::Store`] if a listing fails.
+/// [`Error::Missing`], [`Error::LogMissing`]; [`Error::Store`] if a listing fails, or if an
+/// object must be restored from cold storage.
 pub fn check_stored(archive: &Archive, entry: &BaseEntry, base: &Base) -> Result<(), Error> {
     let sources = sources(archive, entry, &ReadRange::all(base, None))?;
     let mut packs: BTreeSet<_> =
@@ -360,7 +361,11 @@ pub fn check_stored(archive: &Archive, entry: &BaseEntry, base: &Base) -> Result
     for folder in folders {
         archive.store().list(folder)?.iter().for_each(|it| _ = packs.remove(it.name.as_str()));
     }
-    packs.first().map_or(Ok(()), |it| Err(Error::Missing { object: archive.store().full_name(it) }))
+    if let Some(pack) = packs.first() {
+        return Err(Error::Missing { object: archive.store().full_name(pack) });
+    }
+    let cold = archive.store().cold_refusal(sources.iter().map(|source| source.name.as_str()));
+    cold.map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// The objects that hold the records of these packs and log ranges, in record order.

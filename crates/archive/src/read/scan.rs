@@ -36,7 +36,8 @@ impl Archive {
     /// Returns the errors of objects that are corrupt, undecryptable or in conflict.
     ///
     /// # Errors
-    /// [`Error::Store`] if a storage request fails.
+    /// [`Error::Store`] if a storage request fails. An object in cold storage fails the scan only at its
+    /// end, because other objects may have the same records.
     pub fn scan_versions(
         &self,
         timelines: &[(TimelineId, Revision)],
@@ -74,6 +75,7 @@ impl Archive {
             }
         }
         let mut seen = RecordSet::default();
+        packs.retain(|(span, _)| !subtract_ranges(&[*span], &logged).is_empty());
         for (span, opened) in IndexPrefetcher::open(self, packs) {
             let mut visit_new = |key: RecordKey, kv: &KeyValue<'_>, when: WriteTime| {
                 if is_wanted(kv.key) && seen.insert(key) {
@@ -86,16 +88,18 @@ impl Archive {
                 warnings.extend(as_warning(error)?);
             }
         }
-        Ok(warnings)
+        let cold = warnings.extract_if(.., |error| error.is_cold()).next();
+        cold.map_or(Ok(warnings), Err)
     }
 }
 
-/// Returns `None` for an object that was pruned concurrently, and fails for a storage error.
+/// Returns `None` for an object that was pruned concurrently, and fails for a storage error other
+/// than cold storage.
 fn as_warning(error: Error) -> Result<Option<Error>, Error> {
     match error {
         Error::Store(fault) if fault.kind == StoreErrorKind::NotFound => Ok(None),
         Error::Missing { .. } => Ok(None),
-        Error::Store(fault) => Err(fault.into()),
+        Error::Store(fault) if !fault.is_cold() => Err(fault.into()),
         error => Ok(Some(error)),
     }
 }

@@ -1,4 +1,4 @@
-//! Reads a copy of a small file if the original is missing.
+//! Reads a copy of a small file if the original is missing, corrupt or in cold storage.
 //!
 //! A cleanup by age deletes `archive.json` and the keys first, because they are the oldest files.
 //! Every reader sees a copy under the original's name, and so checks it like the original.
@@ -6,7 +6,9 @@
 use super::{ListedObject, Store, StoreError, StoreErrorKind, StoreInner};
 use crate::format::Generation;
 use crate::names::{self, KeyName};
-use std::collections::BTreeMap;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The copies of an archive's small files, as one listing found them.
@@ -16,7 +18,13 @@ pub(crate) struct Copies {
     by_original: BTreeMap<String, Vec<ListedObject>>,
     /// The highest number of any copy.
     last_number: u64,
+    is_well_formed: Option<IsWellFormed>,
+    /// The corrupt originals for which a copy was read.
+    corrupt: Mutex<BTreeSet<String>>,
 }
+
+/// Whether these bytes can be the small file of this name. It needs no key, and says nothing about trust.
+pub(crate) type IsWellFormed = fn(&str, &[u8]) -> bool;
 
 /// The generation whose secret key the named file has.
 fn key_generation(name: &str) -> Option<Generation> {
@@ -67,6 +75,15 @@ impl Copies {
                 || self.originals().any(|other| is_sibling(other) && is_newer(other)))
     }
 
+    /// Whether a copy may stand in for a corrupt original. Emptying one of several key files may
+    /// revoke a recipient's access, as deleting it does.
+    fn replaces_corrupt(&self, name: &str) -> bool {
+        let is_sibling =
+            |other: &str| other != name && key_generation(other) == key_generation(name);
+        !self.of(name).is_empty()
+            && (key_generation(name).is_none() || !self.originals().any(is_sibling))
+    }
+
     /// Adds to the listing of `folder` the missing files that have a copy.
     pub(super) fn complete(&self, folder: &str, listed: &mut Vec<ListedObject>) {
         let is_missing = |name: &&str| {
@@ -86,19 +103,50 @@ impl Copies {
 }
 
 impl Store {
-    /// This store, in which `copies` stand in for missing originals.
-    pub(crate) fn with_copies(mut self, copies: Copies) -> Self {
-        self.inner.copies = Arc::new(copies);
+    /// This store, in which `copies` stand in for missing and corrupt originals.
+    pub(crate) fn with_copies(mut self, copies: Copies, is_well_formed: IsWellFormed) -> Self {
+        self.inner.copies = Arc::new(Copies { is_well_formed: Some(is_well_formed), ..copies });
         self
+    }
+
+    /// The corrupt originals for which this store has read a copy.
+    pub(crate) fn corrupt_originals(&self) -> BTreeSet<String> {
+        self.inner.copies.corrupt.lock().clone()
     }
 
     /// This store, in which a missing original is missing.
     pub(crate) fn without_copies(&self) -> Self {
-        self.clone().with_copies(Copies::default())
+        let mut store = self.clone();
+        store.inner.copies = Arc::default();
+        store
     }
 }
 
 impl StoreInner {
+    /// Reads an entire object, or the newest well-formed copy if the object is not well-formed.
+    pub(super) async fn get_or_copy(
+        &self,
+        name: &str,
+        max_bytes: u64,
+    ) -> Result<Bytes, StoreError> {
+        let found = self.or_copy(name, |name| self.get(name, max_bytes)).await?;
+        let test = self.copies.is_well_formed.filter(|_| self.copies.replaces_corrupt(name));
+        let Some(is_well_formed) = test.filter(|test| !test(name, &found)) else {
+            return Ok(found);
+        };
+        for copy in self.copies.of(name) {
+            match self.get(&copy.name, max_bytes).await {
+                Ok(bytes) if is_well_formed(name, &bytes) => {
+                    self.copies.corrupt.lock().insert(name.to_owned());
+                    return Ok(bytes);
+                }
+                Err(error) if error.may_have_succeeded() => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(found)
+    }
+
     /// Calls `read` with `name`, and then with the name of each copy, until it finds an object.
     pub(super) async fn or_copy<'a, T, F: Future<Output = Result<T, StoreError>>>(
         &'a self,
@@ -106,7 +154,7 @@ impl StoreInner {
         read: impl Fn(&'a str) -> F,
     ) -> Result<T, StoreError> {
         let missing = match read(name).await {
-            Err(error) if error.kind == StoreErrorKind::NotFound => error,
+            Err(error) if error.kind == StoreErrorKind::NotFound || error.is_cold() => error,
             result => return result,
         };
         for copy in self.copies.of(name) {

@@ -115,8 +115,7 @@ impl StoreError {
 
     /// Whether the store refuses to hand out an object that may well be intact.
     pub fn is_read_refused(&self) -> bool {
-        use StoreErrorKind as K;
-        matches!(self.kind, K::Denied | K::Archived | K::Rehydrating | K::Kms)
+        self.is_cold() || matches!(self.kind, StoreErrorKind::Denied | StoreErrorKind::Kms)
     }
 }
 

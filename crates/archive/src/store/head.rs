@@ -29,7 +29,7 @@ impl StoreInner {
             found => found,
         };
         let found = found.map_err(|error| self.error("reading the metadata of", name, &error))?;
-        self.record_expiry(name, &found);
+        self.record_response(name, &found);
         Ok(found.meta)
     }
 }

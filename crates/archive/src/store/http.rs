@@ -254,6 +254,7 @@ impl Connector {
         route.has_responded.store(true, Ordering::Relaxed);
         let (mut parts, body) = http::Response::<reqwest::Body>::from(answer).into_parts();
         expiry::attach(&mut parts);
+        super::cold::attach(&mut parts);
         if !is_local {
             self.clock.record(&parts.headers);
         }

@@ -1,9 +1,11 @@
-//! Removes the entries from a listing that are not objects with a usable name.
+//! Removes the entries from a listing that are not objects with a usable name, and marks those in
+//! cold storage.
 //!
 //! `object_store` strips the slash from the key of a folder marker, which then looks like an empty
 //! object. It also fails a whole listing for one key such as `a//b`. Both can be prevented only
 //! before it parses the response.
 
+use super::cold;
 use http::Method;
 use object_store::client::{HttpError, HttpRequest, HttpResponse};
 use object_store::path::Path;
@@ -14,13 +16,25 @@ use quick_xml::escape::unescape;
 pub(super) struct ListingFormat {
     entry: (&'static str, &'static str),
     key: (&'static str, &'static str),
+    /// The start tag of the ETag.
+    tag: &'static str,
+    /// The start tag of the storage class, and its cold values.
+    class: (&'static str, &'static [&'static str]),
 }
 
 /// The format of S3 and Google Cloud Storage.
-const S3: ListingFormat =
-    ListingFormat { entry: ("<Contents>", "</Contents>"), key: ("<Key>", "</Key>") };
-const AZURE: ListingFormat =
-    ListingFormat { entry: ("<Blob>", "</Blob>"), key: ("<Name>", "</Name>") };
+const S3: ListingFormat = ListingFormat {
+    entry: ("<Contents>", "</Contents>"),
+    key: ("<Key>", "</Key>"),
+    tag: "<ETag>",
+    class: ("<StorageClass>", &cold::S3_CLASSES),
+};
+const AZURE: ListingFormat = ListingFormat {
+    entry: ("<Blob>", "</Blob>"),
+    key: ("<Name>", "</Name>"),
+    tag: "<Etag>",
+    class: ("<AccessTier>", &cold::AZURE_TIERS),
+};
 
 /// Whether `key` names an object that a store can address. A folder marker does not.
 pub(super) fn is_object_key(key: &str) -> bool {
@@ -57,10 +71,18 @@ impl ListingFormat {
                 {
                     kept.push_str(before);
                 }
+                Some((_, entry)) if self.is_cold(entry) => {
+                    kept.push_str(&part.replace(self.tag, &[self.tag, cold::ETAG_PREFIX].concat()));
+                }
                 _ => kept.push_str(part),
             }
         }
         kept
+    }
+
+    fn is_cold(self, entry: &str) -> bool {
+        let class = entry.split_once(self.class.0).and_then(|(_, rest)| rest.split_once('<'));
+        class.is_some_and(|(class, _)| self.class.1.contains(&class))
     }
 
     fn is_unusable(self, entry: &str) -> bool {
@@ -74,10 +96,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn marks_the_objects_in_cold_storage() {
+        let s3 = |class| {
+            format!(
+                "<Contents><Key>a</Key><ETag>1</ETag><StorageClass>{class}</StorageClass></Contents>"
+            )
+        };
+        let azure = |tier| {
+            format!("<Blob><Name>a</Name><Etag>1</Etag><AccessTier>{tier}</AccessTier></Blob>")
+        };
+        for (format, entry, is_cold) in [
+            (S3, s3("GLACIER"), true),
+            (S3, s3("DEEP_ARCHIVE"), true),
+            (S3, s3("GLACIER_IR"), false),
+            (S3, s3("ARCHIVE"), false),
+            (AZURE, azure("Archive"), true),
+            (AZURE, azure("Cold"), false),
+        ] {
+            assert_eq!(format.filter_text(&entry).contains(">cold:1<"), is_cold, "{entry}");
+        }
+    }
+
+    #[test]
     fn removes_markers_and_unusable_keys() {
         for format in [S3, AZURE] {
             let listing = |keys: &[&str]| {
-                let ListingFormat { entry, key } = format;
+                let ListingFormat { entry, key, .. } = format;
                 let one = |name: &&str| [entry.0, key.0, name, key.1, entry.1].concat();
                 format!("<List>{}<Next>a/</Next></List>", keys.iter().map(one).collect::<String>())
             };

@@ -7,6 +7,7 @@
 mod azure;
 mod clock;
 mod codes;
+mod cold;
 mod copies;
 mod create;
 mod directory;
@@ -122,6 +123,10 @@ struct StoreInner {
     secrets: Arc<[String]>,
     /// The client for raw requests, if the store is an S3 bucket.
     s3: Option<s3::S3Client>,
+    /// The bucket's settings, if the store is in Google Cloud Storage.
+    gcs: Option<gcs::GcsBucket>,
+    /// The objects that listings and responses have shown to be in cold storage.
+    cold: Arc<cold::ColdObjects>,
     /// The view that `store` is, if the store shows old versions.
     view: Option<versions::VersionView>,
     /// The whole bucket, without the prefix, if it is reached through a custom endpoint.
@@ -222,6 +227,8 @@ impl Store {
             location,
             secrets,
             s3,
+            gcs: None,
+            cold: Arc::default(),
             view: None,
             bucket_at_endpoint: None,
             announcements: None,
@@ -290,9 +297,17 @@ impl Store {
     pub(crate) fn spawn_read(&self, name: &str, max_bytes: u64) -> PendingRequest<Bytes> {
         let (objects, name) = (self.inner.clone(), name.to_owned());
         let object = self.full_name(&name);
-        self.spawn_request(object, async move {
-            objects.or_copy(&name, |name| objects.get(name, max_bytes)).await
-        })
+        self.spawn_request(object, async move { objects.get_or_copy(&name, max_bytes).await })
+    }
+
+    /// Reads several entire objects concurrently. The results are in the order of `objects`.
+    pub(crate) fn read_each(
+        &self,
+        objects: &[ListedObject],
+        max_bytes: u64,
+    ) -> Vec<Result<Bytes, StoreError>> {
+        let reads = stream::iter(objects).map(|it| self.inner.get_or_copy(&it.name, max_bytes));
+        self.runtime.block_on(reads.buffered(MAX_CONCURRENT_REQUESTS).collect())
     }
 
     /// Returns the buffer of a finished read to the pool, unless other references to it exist.
@@ -444,7 +459,8 @@ impl StoreInner {
     }
 
     /// Keeps what a response announces, so that [`ExpiryCheck`] notices a change without a request.
-    fn record_expiry(&self, name: &str, response: &GetResult) {
+    fn record_response(&self, name: &str, response: &GetResult) {
+        self.cold.record_response(name, response);
         if let Some(announcements) = &self.announcements {
             announcements.record(name, response);
         }
@@ -486,7 +502,7 @@ impl StoreInner {
     async fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError> {
         let failed = |error| self.error("reading", name, &error);
         let found = self.store.get(&object_path(name)).await.map_err(failed)?;
-        self.record_expiry(name, &found);
+        self.record_response(name, &found);
         let size = found.meta.size;
         if size > max_bytes {
             return Err(StoreError {

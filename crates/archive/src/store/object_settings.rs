@@ -119,9 +119,9 @@ impl ObjectSettings {
     /// The storage class, if its objects must be restored before they can be read.
     pub(super) fn offline_class(&self, provider: Provider) -> Option<&str> {
         let offline: &[&str] = match provider {
-            Provider::S3 => &["GLACIER", "DEEP_ARCHIVE"],
+            Provider::S3 => &super::cold::S3_CLASSES,
             Provider::Gcs => &[],
-            Provider::Azure => &["Archive"],
+            Provider::Azure => &super::cold::AZURE_TIERS,
         };
         self.class(provider).filter(|class| offline.iter().any(|it| it.eq_ignore_ascii_case(class)))
     }

@@ -143,9 +143,13 @@ impl Store {
         }
         let server_clock = Arc::clone(&connector.clock);
         let builder = BackendBuilder { bucket, prefix, endpoint, options, connector };
+        let mut gcs = None;
         let built = match (aws, provider) {
             (Some(aws), _) => builder.s3(aws),
-            (None, Provider::Gcs) => builder.gcs().map(|store| (store, None)),
+            (None, Provider::Gcs) => builder.gcs().map(|(store, bucket)| {
+                gcs = Some(bucket);
+                (Arc::new(store) as _, None)
+            }),
             (None, _) => builder.azure().map(|store| (store, None)),
         };
         let secrets = options.secrets();
@@ -157,6 +161,7 @@ impl Store {
         let objects = PrefixedStore::in_bucket(objects, prefix, provider, options, s3.clone());
         let objects: Arc<dyn ObjectStore> = Arc::new(objects);
         let mut store = Self::new(objects, shown, secrets, s3)?;
+        store.inner.gcs = gcs;
         store.inner.bucket_at_endpoint = bucket_at_endpoint;
         store.inner.server_clock = Some(server_clock);
         store.inner.announcements = Some(Arc::default());

@@ -48,6 +48,7 @@ impl Store {
         let mut is_ordered = self.inner.root.is_none();
         while !rest.is_done() {
             let page = rest.by_ref().take(PAGE_LEN);
+            let page = page.inspect_ok(|object| self.inner.cold.record_listed(object));
             let page = page.map_ok(|it| ListedObject { name: it.location.into(), bytes: it.size });
             let page: Result<Vec<_>, _> = self.runtime.block_on(page.try_collect());
             let page = page.map_err(|error| self.inner.listing_error(folder, &error))?;

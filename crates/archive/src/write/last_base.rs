@@ -86,7 +86,9 @@ impl LastBase {
             return Ok(Err("files of the archive were found missing or corrupt".to_owned()));
         }
         if let Some(missing) = find_missing(request.archive, &table.parts)? {
-            return Ok(Err(format!("{missing} is missing or incomplete in the archive")));
+            return Ok(Err(format!(
+                "{missing} is missing or incomplete in the archive, or in cold storage"
+            )));
         }
         Ok(Ok(Self {
             revision: facts.last,

@@ -114,7 +114,7 @@ impl TailState {
 
 /// Whether a snapshot has the same records as the last part (pack or log range) of a base backup,
 /// in the revisions that neither has compacted. Also true if no comparison is possible, because the
-/// backup is undecryptable, corrupt or has erased records.
+/// backup is undecryptable, corrupt, in cold storage or has erased records.
 pub(super) fn continues_base<S: ReadAt>(
     archive: &Archive,
     entry: &BaseEntry,
@@ -125,7 +125,9 @@ pub(super) fn continues_base<S: ReadAt>(
     }
     match matches_last_part(archive, entry, backend) {
         Err(error @ Error::InvalidSnapshot(_)) => Err(error),
-        Err(Error::Store(fault)) if fault.kind != StoreErrorKind::NotFound => Err(fault.into()),
+        Err(Error::Store(fault)) if fault.kind != StoreErrorKind::NotFound && !fault.is_cold() => {
+            Err(fault.into())
+        }
         // Corruption in the base backup says nothing about the cluster.
         Err(_) => Ok(true),
         compared => compared,
@@ -321,7 +323,7 @@ fn readable_range(
     Ok(Some(ReadableLogRange { first, last: to, sources }))
 }
 
-/// Reads the header fields of segments, by name. Corrupt segments are omitted.
+/// Reads the header fields of segments, by name. Corrupt and cold segments are omitted.
 pub(super) fn read_facts(
     archive: &Archive,
     segments: &[SegmentEntry],
@@ -329,8 +331,9 @@ pub(super) fn read_facts(
     let mut facts = BTreeMap::new();
     for (segment, header) in segments.iter().zip(log_tail::headers(archive, segments)) {
         match header {
+            _ if archive.store().is_cold(&segment.name) => {}
             Ok(header) => _ = facts.insert(segment.name.clone(), header.facts),
-            Err(Error::Store(error)) => return Err(error.into()),
+            Err(Error::Store(error)) if !error.is_cold() => return Err(error.into()),
             Err(_) => {}
         }
     }

@@ -448,11 +448,12 @@ fn header(request: &BaseRequest<'_>, etcd: &rekindle_etcd::Facts) -> Result<Obje
     })
 }
 
-/// Returns `Ok` for errors of corrupt base backups, which do not affect a new one. Other errors are
+/// Returns `Ok` for errors of corrupt and cold base backups, which do not affect a new one. Other errors are
 /// fatal, because the store may be hiding objects or a later release may have written them.
 fn tolerate_corrupt_base(error: Error) -> Result<Error, Error> {
     match &error {
         Error::Corrupt { fault, .. } if fault.is_too_new() => Err(error),
+        Error::Store(fault) if fault.is_cold() => Ok(error),
         Error::Corrupt { .. }
         | Error::Misplaced { .. }
         | Error::NotEncrypted { .. }

@@ -52,7 +52,7 @@ fn open_and_record(context: &Context, store: &Store) -> Result<Archive, Error> {
         Ok(archive) => {
             if archive.lacks_archive_json() {
                 context.warn(format!(
-                    "archive.json is missing in {}, so its copy is used. Something else deletes \
+                    "archive.json is missing or unreadable in {}, so its copy is used. Something else changes \
                      files there, such as a cleanup job or a lifecycle rule of the bucket",
                     store.location()
                 ));

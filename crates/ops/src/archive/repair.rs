@@ -106,11 +106,11 @@ pub fn run(context: &Context, options: &RepairOptions) -> Result<Outcome, Failur
     ))
 }
 
-/// Writes back the missing small files that the archive has its own copies of.
+/// Writes back the missing and corrupt small files that the archive has its own copies of.
 pub(super) fn write_back_small_files(context: &Context, archive: &Archive) -> Result<(), Failure> {
     let count = archive.write_back_from_copies()?;
     if count > 0 {
-        let files = text::count(count, "missing file");
+        let files = text::count(count, "file");
         context.info(format!("wrote back {files} from the archive's folder copies/"));
     }
     Ok(())

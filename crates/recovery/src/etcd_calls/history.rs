@@ -67,7 +67,11 @@ impl Write {
             }
         };
         let faults =
-            archive.scan_versions(&[(end.timeline, end.revision)], first, |_| true, add)?;
+            match archive.scan_versions(&[(end.timeline, end.revision)], first, |_| true, add) {
+                // A full backup has taken the place of the objects in cold storage.
+                Err(error) if error.is_cold() && !writes.is_empty() => Vec::new(),
+                faults => faults?,
+            };
         if !faults.is_empty() {
             return Err(unread("the last archived writes are corrupt, or belong to two histories"));
         }

@@ -30,6 +30,11 @@ impl FakeGcs {
         Self { server, door }
     }
 
+    /// Gives every bucket this JSON array of lifecycle rules. Until then, reading the rules is denied.
+    pub fn set_lifecycle(&self, rules: &str) {
+        self.door.set_lifecycle(rules);
+    }
+
     /// Makes a bucket.
     pub fn bucket(&self, name: &str) -> Bucket {
         let body = format!("{{\"name\": \"{name}\"}}");

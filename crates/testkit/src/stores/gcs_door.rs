@@ -24,6 +24,8 @@ struct Shared {
     stopping: AtomicBool,
     /// Parts of uploads, by upload and number.
     parts: Mutex<BTreeMap<(String, u32), Vec<u8>>>,
+    /// The lifecycle rules of every bucket, as JSON. fake-gcs-server has none.
+    lifecycle: Mutex<Option<String>>,
 }
 
 impl Door {
@@ -32,10 +34,15 @@ impl Door {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let address = listener.local_addr().expect("it is bound");
         let (stopping, parts) = (AtomicBool::new(false), Mutex::default());
-        let shared = Arc::new(Shared { server, stopping, parts });
+        let shared = Arc::new(Shared { server, stopping, parts, lifecycle: Mutex::default() });
         let accepting = Arc::clone(&shared);
         let acceptor = thread::spawn(move || accepting.accept(&listener));
         Self { address, shared, acceptor: Some(acceptor) }
+    }
+
+    pub(super) fn set_lifecycle(&self, rules: &str) {
+        *self.shared.lifecycle.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(rules.to_owned());
     }
 
     /// The proxy's URL.
@@ -87,6 +94,15 @@ impl Shared {
     }
 
     fn answer(&self, request: &Request) -> io::Result<Vec<u8>> {
+        if let Some(bucket) = request.path.strip_prefix("/storage/v1/b/") {
+            return Ok(match &*self.lifecycle.lock().unwrap_or_else(PoisonError::into_inner) {
+                Some(rules) => reply(
+                    200,
+                    &format!(r#"{{"name": "{bucket}", "lifecycle": {{"rule": {rules}}}}}"#),
+                ),
+                None => told(403, "AccessDenied"),
+            });
+        }
         let mut parts = request.path.trim_start_matches('/').splitn(2, '/');
         let (bucket, object) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         if !self.is_there(&format!("/storage/v1/b/{bucket}"))? {

@@ -1,6 +1,7 @@
 //! An HTTP proxy in front of an S3 server. It removes MinIO's vendor headers, so that a client sees only what the S3
 //! API documents, and it can delay requests or reject chosen ones.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +30,8 @@ struct Shared {
     rule: Mutex<Rule>,
     added_header: Mutex<Option<String>>,
     delay: Mutex<Duration>,
+    /// The path of each uploaded object, and whether it is in Glacier.
+    uploaded: Mutex<BTreeMap<String, bool>>,
     ignores_conditions: AtomicBool,
     denies_missing_keys: AtomicBool,
     stopping: AtomicBool,
@@ -53,6 +56,7 @@ impl S3Proxy {
             rule: Mutex::new(rule),
             added_header: Mutex::default(),
             delay: Mutex::default(),
+            uploaded: Mutex::default(),
             ignores_conditions: false.into(),
             denies_missing_keys: false.into(),
             stopping: false.into(),
@@ -97,6 +101,13 @@ impl S3Proxy {
         *self.shared.delay.lock().unwrap_or_else(PoisonError::into_inner) = delay;
     }
 
+    /// Treats the existing objects whose paths `is_moved` selects as S3 treats those in Glacier, and all others as
+    /// standard ones. MinIO has no such class.
+    pub fn move_to_glacier(&self, is_moved: impl Fn(&str) -> bool) {
+        let mut uploaded = self.shared.uploaded.lock().unwrap_or_else(PoisonError::into_inner);
+        uploaded.iter_mut().for_each(|(path, is_cold)| *is_cold = is_moved(path));
+    }
+
     /// Rejects the requests for which `rule` returns a status and an S3 error code, replacing any earlier rule. The
     /// rule is given the request line and the headers. As on S3, the response to a HEAD has no body and so no code.
     pub fn reject(&self, rule: impl Fn(&str) -> Option<(u16, &'static str)> + Send + 'static) {
@@ -132,6 +143,12 @@ impl Shared {
         if length.is_some_and(|length| length > body.len() as u64) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        let path = head.split([' ', '?']).nth(1).unwrap_or_default();
+        let cold = self.cold_paths(head.starts_with("PUT ").then_some(path));
+        let is_cold = cold.iter().any(|it| it == path);
+        if is_cold && head.starts_with("GET ") && !head.contains("?retention") {
+            return reject(client, &head, 403, "InvalidObjectState");
+        }
         let mut server = TcpStream::connect(&self.server)?;
         server.write_all(head.as_bytes())?;
         server.write_all(&body)?;
@@ -153,10 +170,39 @@ impl Shared {
                 b"HTTP/1.1 200 OK\r\nETag: \"0\"\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
             );
         }
+        if is_cold {
+            response = response.replacen("\r\n", "\r\nx-amz-storage-class: GLACIER\r\n", 1);
+        }
         client.write_all(response.as_bytes())?;
+        if head.contains("list-type=2") && !cold.is_empty() {
+            let listing = io::read_to_string(&mut from_server)?;
+            client.write_all(with_glacier(&listing, &cold).as_bytes())?;
+        }
         io::copy(&mut from_server, &mut client)?;
         client.shutdown(Shutdown::Write)
     }
+
+    /// The paths of the objects in Glacier. Records the path of a `new` object.
+    fn cold_paths(&self, new: Option<&str>) -> Vec<String> {
+        let mut uploaded = self.uploaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(path) = new {
+            uploaded.entry(path.to_owned()).or_default();
+        }
+        uploaded.iter().filter(|(_, is_cold)| **is_cold).map(|(path, _)| path.clone()).collect()
+    }
+}
+
+/// Changes the storage class of the `cold` objects in a listing, and keeps its length.
+fn with_glacier(listing: &str, cold: &[String]) -> String {
+    let change = |entry: &str| {
+        let mut keys = cold.iter().filter_map(|path| path.splitn(3, '/').nth(2));
+        if keys.any(|key| entry.contains(&format!("<Key>{key}</Key>"))) {
+            entry.replace(">STANDARD</StorageClass>", ">GLACIER</StorageClass> ")
+        } else {
+            entry.to_owned()
+        }
+    };
+    listing.split_inclusive("</Contents>").map(change).collect()
 }
 
 /// Answers the request whose head is `head` with an S3 error.

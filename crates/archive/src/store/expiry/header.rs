@@ -43,7 +43,7 @@ pub(in crate::store) fn attach(response: &mut Parts) {
 fn parse(headers: &HeaderMap) -> Option<Expiry> {
     let header = |name: &str| Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()));
     if let Some(date) = header("x-goog-expiration").or_else(|| header("x-ms-expiry-time")) {
-        return Some(Expiry { date: parse_date(&date)?, rule: None });
+        return Some(Expiry::deletion(parse_date(&date)?, None));
     }
     // In a versioned bucket, many releases of Ceph announce the rule for noncurrent versions instead.
     if headers.contains_key("x-rgw-object-type") && headers.contains_key("x-amz-version-id") {
@@ -61,7 +61,7 @@ fn parse_s3(value: &str) -> Option<Expiry> {
         let (id, _) = part.split_once("rule-id=\"")?.1.rsplit_once('"')?;
         Some(percent_decode_str(id).decode_utf8_lossy().into_owned())
     });
-    Some(Expiry { date: parse_date(date)?, rule: rule.filter(|id| !id.is_empty()) })
+    Some(Expiry::deletion(parse_date(date)?, rule.filter(|id| !id.is_empty())))
 }
 
 /// Parses an HTTP date or an RFC 3339 time. A zero time stands for no date.
@@ -85,7 +85,7 @@ mod tests {
     }
 
     fn expiry(rule: Option<&str>) -> Option<Expiry> {
-        Some(Expiry { date: "2029-12-21T00:00Z".parse().unwrap(), rule: rule.map(str::to_owned) })
+        Some(Expiry::deletion("2029-12-21T00:00Z".parse().unwrap(), rule.map(str::to_owned)))
     }
 
     #[test]

@@ -1,11 +1,12 @@
-//! Finds out whether the storage will delete an archive's objects by itself, as a lifecycle rule
-//! does.
+//! Finds out whether the storage will delete an archive's objects by itself, or move them to cold
+//! storage, as a lifecycle rule does.
 //!
-//! There are two sources. The lifecycle configuration of an S3 bucket is complete, but reading it
+//! There are two sources. The lifecycle configuration of a bucket is complete, but reading it
 //! needs its own permission. A response header is about one object only, so a sample is asked.
 //!
 //! Invariant: a check never fails. A request without an answer is no finding.
 
+mod gcs;
 mod header;
 mod rules;
 mod sample;
@@ -31,16 +32,23 @@ const MAX_REMEMBERED: usize = 64;
 /// Maximum length of a rule's ID in S3, in characters.
 const MAX_RULE_CHARS: usize = 255;
 
-/// The storage's announcement that it will delete current objects.
+/// The storage's announcement that it will delete current objects, or make them unreadable.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Expiry {
     /// The earliest date that was found. An object that was not examined may expire sooner.
     pub date: Timestamp,
     /// The ID of the lifecycle rule, if the storage names it.
     pub rule: Option<String>,
+    /// The cold storage class, if the objects will be moved and not deleted.
+    #[serde(rename = "storageClass", skip_serializing_if = "Option::is_none")]
+    pub storage_class: Option<String>,
 }
 
 impl Expiry {
+    fn deletion(date: Timestamp, rule: Option<String>) -> Self {
+        Self { date, rule, storage_class: None }
+    }
+
     /// The advice for every expiry.
     pub const REMEDY: &str = "remove the lifecycle rule from the bucket, or limit it to a prefix \
         outside the archive. A rule that expires only noncurrent versions is safe. To delete old \
@@ -52,11 +60,17 @@ impl Expiry {
             Some(rule) => format!("lifecycle rule \"{}\"", escape_controls(rule)),
             None => "a lifecycle rule or an expiry time of the storage".to_owned(),
         };
-        format!(
-            "{cause} will delete objects of archive {location} (expiry date: {}). New backups \
-             share old objects, so even the newest backup can be lost",
-            self.date.strftime("%Y-%m-%d %H:%M UTC")
-        )
+        let date = self.date.strftime("%Y-%m-%d %H:%M UTC");
+        match &self.storage_class {
+            Some(class) => format!(
+                "{cause} will move objects of archive {location} to {class} (date: {date}). A restore \
+                 that needs them must then wait for hours, until the storage has restored them"
+            ),
+            None => format!(
+                "{cause} will delete objects of archive {location} (expiry date: {date}). New backups \
+                 share old objects, so even the newest backup can be lost"
+            ),
+        }
     }
 }
 
@@ -76,10 +90,7 @@ impl Store {
     /// Checks once whether the storage will delete objects of an archive at this location. The
     /// archive does not have to exist yet.
     pub fn announced_expiry(&self, now: Timestamp) -> Option<Expiry> {
-        match ExpiryCheck::default().run(self, now) {
-            ExpiryStatus::Announced(expiry) => Some(expiry),
-            ExpiryStatus::Unknown | ExpiryStatus::NotAnnounced => None,
-        }
+        ExpiryCheck::default().find_announced(self, now)
     }
 }
 
@@ -101,6 +112,8 @@ pub struct ExpiryCheck {
     has_news: bool,
     finding: Option<(Expiry, Evidence)>,
     requests: u32,
+    /// Whether the last run could not read the bucket's rules.
+    lacks_rules: bool,
 }
 
 impl ExpiryCheck {
@@ -118,12 +131,26 @@ impl ExpiryCheck {
         self.requests
     }
 
+    /// Whether the last run could not read the bucket's rules, so that it may have missed one.
+    pub fn lacks_rules(&self) -> bool {
+        self.lacks_rules
+    }
+
+    /// Like [`Self::run`], for a caller that needs only an announcement.
+    pub fn find_announced(&mut self, store: &Store, now: Timestamp) -> Option<Expiry> {
+        match self.run(store, now) {
+            ExpiryStatus::Announced(expiry) => Some(expiry),
+            ExpiryStatus::Unknown | ExpiryStatus::NotAnnounced => None,
+        }
+    }
+
     /// Runs the check. Sends no request to a directory.
     pub fn run(&mut self, store: &Store, now: Timestamp) -> ExpiryStatus {
         self.requests = 0;
         if store.inner.announcements.is_none() || store.inner.view.is_some() {
             return ExpiryStatus::NotAnnounced;
         }
+        self.lacks_rules = true;
         let found = store.runtime.block_on(self.find(store, now));
         self.has_news = false;
         let Ok(found) = found else { return ExpiryStatus::Unknown };
@@ -133,8 +160,8 @@ impl ExpiryCheck {
             redact(&store.inner.secrets, rule).chars().take(MAX_RULE_CHARS).collect()
         };
         ExpiryStatus::Announced(Expiry {
-            date: expiry.date,
             rule: expiry.rule.as_ref().map(shorten),
+            ..expiry.clone()
         })
     }
 
@@ -165,17 +192,12 @@ impl ExpiryCheck {
             // Credentials that were revoked do not show that the rule is gone.
             return Err(NoAnswer);
         }
-        let lifecycle = match &store.inner.s3 {
-            Some(s3) => {
-                self.requests += 1;
-                rules::read(s3).await
-            }
-            None => Ok(Lifecycle::Unreadable),
-        };
+        let lifecycle = rules::read(&store.inner, &mut self.requests).await;
         let lifecycle = match (lifecycle, &self.finding) {
             (Err(NoAnswer), Some((_, Evidence::Rules(_)))) => return Err(NoAnswer),
             (lifecycle, _) => lifecycle.unwrap_or(Lifecycle::Unreadable),
         };
+        self.lacks_rules = lifecycle == Lifecycle::Unreadable;
         let previous = self.finding.as_ref().filter(|(it, _)| !self.has_news && it.date > now);
         let rules = lifecycle.covering_rules();
         if !rules.is_empty() {

@@ -1,10 +1,10 @@
-//! Reads the lifecycle configuration of an S3 bucket, and finds the rules that cover an archive.
+//! Reads the lifecycle configuration of a bucket, and finds the rules that cover an archive.
 
 use super::sample::{NEEDED, NeededObject};
 use super::{Expiry, NoAnswer, answer};
 use crate::names;
 use crate::store::http::RequestError;
-use crate::store::s3::S3Client;
+use crate::store::{StoreInner, cold};
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use jiff::Timestamp;
@@ -26,28 +26,32 @@ pub(super) enum Lifecycle {
 }
 
 /// A lifecycle rule, as it concerns one archive.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rule {
-    id: Option<String>,
-    /// When the rule deletes current objects. `None` if it can delete none that the archive needs.
-    due: Option<Due>,
+    pub id: Option<String>,
+    /// When the rule deletes current objects, or moves them to cold storage. `None` if it affects none
+    /// that the archive needs.
+    pub due: Option<Due>,
+    /// The cold storage class, if the rule moves the objects.
+    pub storage_class: Option<String>,
     /// The prefix of the selected objects, relative to the archive.
-    prefix: String,
+    pub prefix: String,
     /// The rule selects the sizes between these two, in bytes.
-    larger_than: Option<u64>,
-    smaller_than: Option<u64>,
+    pub larger_than: Option<u64>,
+    pub smaller_than: Option<u64>,
+    pub created_before: Option<Timestamp>,
     /// Whether the rule selects only objects with a tag. Rekindle sets none.
-    needs_tag: bool,
+    pub needs_tag: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Due {
     AfterDays(u32),
     At(Timestamp),
 }
 
 impl Lifecycle {
-    /// The rules that will delete objects of the archive, even if none of those exists yet.
+    /// The rules that will delete or move objects of the archive, even if none of those exists yet.
     pub(super) fn covering_rules(&self) -> Vec<Rule> {
         self.rules().iter().filter(|rule| rule.due.is_some() && !rule.needs_tag).cloned().collect()
     }
@@ -72,6 +76,11 @@ impl Rule {
         object.name.starts_with(&self.prefix)
             && self.larger_than.is_none_or(|bytes| object.bytes > bytes)
             && self.smaller_than.is_none_or(|bytes| object.bytes < bytes)
+            && self.selects_time(object.created)
+    }
+
+    fn selects_time(&self, created: Timestamp) -> bool {
+        self.created_before.is_none_or(|limit| created < limit)
     }
 }
 
@@ -86,19 +95,28 @@ pub(super) fn first_expiry(
             Due::At(date) => date,
             Due::AfterDays(days) => {
                 let selected = objects.iter().filter(|object| rule.selects(object));
-                let created = selected.map(|object| object.created).min().unwrap_or(now);
+                let created = selected.map(|object| object.created).min();
+                let created = created.or(Some(now).filter(|now| rule.selects_time(*now)))?;
                 // S3 rounds up to the next midnight UTC.
                 let day = created.as_second().div_euclid(DAY_SECONDS) + i64::from(days) + 1;
                 Timestamp::from_second(day * DAY_SECONDS).unwrap_or(Timestamp::MAX)
             }
         };
-        Some(Expiry { date, rule: rule.id.clone() })
+        Some(Expiry { date, rule: rule.id.clone(), storage_class: rule.storage_class.clone() })
     };
     rules.iter().filter_map(expiry).min()
 }
 
 /// Reads the bucket's rules with one request.
-pub(super) async fn read(s3: &S3Client) -> Result<Lifecycle, NoAnswer> {
+pub(super) async fn read(store: &StoreInner, requests: &mut u32) -> Result<Lifecycle, NoAnswer> {
+    *requests += u32::from(store.gcs.is_some() || store.s3.is_some());
+    if let Some(bucket) = &store.gcs {
+        let json = answer(bucket.read_lifecycle()).await?;
+        return Ok(
+            json.map_or(Lifecycle::Unreadable, |json| super::gcs::parse(&json, &bucket.root))
+        );
+    }
+    let Some(s3) = &store.s3 else { return Ok(Lifecycle::Unreadable) };
     let query = [("lifecycle", "")];
     let request = s3.request(Method::GET, None, &query, HeaderMap::new(), Bytes::new());
     Ok(match answer(request).await? {
@@ -131,7 +149,9 @@ struct RuleXml {
     /// The older form of a filter.
     prefix: Option<String>,
     filter: Option<FilterXml>,
-    expiration: Option<ExpirationXml>,
+    expiration: Option<ActionXml>,
+    #[serde(default)]
+    transition: Vec<ActionXml>,
 }
 
 #[derive(Default, Deserialize)]
@@ -147,7 +167,8 @@ struct FilterXml {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct ExpirationXml {
+struct ActionXml {
+    storage_class: Option<String>,
     days: Option<u32>,
     date: Option<Timestamp>,
 }
@@ -166,21 +187,29 @@ impl RuleXml {
         let inner = outer.and.take().unwrap_or_default();
         let prefixes = [inner.prefix, outer.prefix, self.prefix];
         let prefix = prefixes.into_iter().flatten().max_by_key(String::len).unwrap_or_default();
-        let prefix = if root.starts_with(&prefix) { Some("") } else { prefix.strip_prefix(root) };
+        let prefix = relative_prefix(&prefix, root);
         // Some servers return a zero for a limit that is not set.
         let is_set = |bytes: &u64| *bytes > 0;
         let larger_than = inner.object_size_greater_than.or(outer.object_size_greater_than);
         let smaller_than = inner.object_size_less_than.or(outer.object_size_less_than);
-        let due = self.expiration.and_then(|expiration| {
+        let expiration = self.expiration.and_then(|expiration| {
             let days = expiration.days.filter(|days| *days > 0);
-            days.map(Due::AfterDays).or(expiration.date.map(Due::At))
+            Some((days.map(Due::AfterDays).or(expiration.date.map(Due::At))?, None))
         });
+        let transitions = self.transition.into_iter().filter_map(|transition| {
+            let class = transition.storage_class.filter(|it| cold::S3_CLASSES.contains(&&**it))?;
+            let days = Due::AfterDays(transition.days.unwrap_or_default());
+            Some((transition.date.map_or(days, Due::At), Some(class)))
+        });
+        let (due, storage_class) = transitions.chain(expiration).min().unzip();
         let is_relevant = self.status.eq_ignore_ascii_case("Enabled")
-            && prefix.is_some_and(selects_needed_objects)
+            && prefix.is_some()
             && larger_than.is_none_or(|bytes| bytes < MAX_OBJECT_BYTES);
         Rule {
             id: self.id.filter(|id| !id.is_empty()),
             due: due.filter(|_| is_relevant),
+            storage_class: storage_class.flatten(),
+            created_before: None,
             prefix: prefix.unwrap_or_default().to_owned(),
             larger_than: larger_than.filter(is_set),
             smaller_than: smaller_than.filter(is_set),
@@ -189,12 +218,15 @@ impl RuleXml {
     }
 }
 
-/// Whether the name of an object that restore points need can start with `prefix`.
-fn selects_needed_objects(prefix: &str) -> bool {
-    NEEDED.into_iter().any(|part| {
+/// A rule's prefix relative to the archive whose keys start with `root`. `None` if no object that restore
+/// points need can have it.
+pub(super) fn relative_prefix<'a>(prefix: &'a str, root: &str) -> Option<&'a str> {
+    let prefix = if root.starts_with(prefix) { "" } else { prefix.strip_prefix(root)? };
+    let selects = |part: &str| {
         let is_inside = prefix.strip_prefix(part).is_some_and(|rest| rest.starts_with('/'));
         part.starts_with(prefix) || (is_inside && part != names::ARCHIVE)
-    })
+    };
+    NEEDED.into_iter().any(selects).then_some(prefix)
 }
 
 #[cfg(test)]
@@ -253,11 +285,31 @@ mod tests {
             </Expiration><NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>\
             </NoncurrentVersionExpiration>";
         assert!(!covers(versions));
-        let announced = Expiry { date: Timestamp::MAX, rule: Some("a".to_owned()) };
+        let announced = Expiry::deletion(Timestamp::MAX, Some("a".to_owned()));
         assert!(lifecycle(versions).refutes(&announced));
         assert!(!lifecycle(&format!("<Filter>{tag}</Filter>{DAYS}")).refutes(&announced));
         let disabled = format!("<C><Rule><Status>Disabled</Status>{DAYS}</Rule></C>");
         assert_eq!(parse(&disabled, "").covering_rules(), []);
+    }
+
+    #[test]
+    fn a_transition_counts_if_it_makes_objects_unreadable() {
+        let to = |days: u32, class: &str| {
+            format!(
+                "<Transition><Days>{days}</Days><StorageClass>{class}</StorageClass></Transition>"
+            )
+        };
+        for (actions, want) in [
+            (to(0, "GLACIER"), Some(Some("GLACIER"))),
+            (to(9, "STANDARD_IA") + &to(20, "DEEP_ARCHIVE") + DAYS, Some(Some("DEEP_ARCHIVE"))),
+            (to(9, "GLACIER_IR") + DAYS, Some(None)),
+            (to(9, "GLACIER_IR"), None),
+            (to(9, "GLACIER").replace("Transition", "NoncurrentVersionTransition"), None),
+        ] {
+            let expiry =
+                first_expiry(&lifecycle(&actions).covering_rules(), &[], Timestamp::UNIX_EPOCH);
+            assert_eq!(expiry.as_ref().map(|it| it.storage_class.as_deref()), want, "{actions}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Builds the client for Google Cloud Storage.
 
 mod aws_source;
+mod bucket;
 mod client;
 pub(super) mod executable;
 mod file;
@@ -10,21 +11,35 @@ mod subject_token;
 mod tests;
 mod token;
 
+pub(super) use bucket::GcsBucket;
+
 use super::StoreOptions;
 use super::endpoint::GoogleService;
 use super::http::Connector;
-use super::open::{BackendBuilder, BackendResult, retry_config};
+use super::open::{BackendBuilder, retry_config};
 use super::reload::CredentialFiles;
 use file::Credentials;
 use metadata::{MetadataServer, NO_TOKEN};
 use object_store::client::HttpClient;
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey};
 use std::path::PathBuf;
 use std::sync::Arc;
 use token::{TokenProvider, TokenSource};
 
+const DEFAULT_URL: &str = "https://storage.googleapis.com";
+
 impl BackendBuilder<'_> {
-    pub(super) fn gcs(self) -> BackendResult {
+    pub(super) fn gcs(self) -> object_store::Result<(GoogleCloudStorage, GcsBucket)> {
+        let base = self.endpoint.as_ref().map_or(DEFAULT_URL, |endpoint| &endpoint.url);
+        let url = format!("{base}/storage/v1/b/{}", self.bucket);
+        let root = if self.prefix.is_empty() { String::new() } else { format!("{}/", self.prefix) };
+        let client = HttpClient::new(self.connector.clone());
+        let objects = self.gcs_objects()?;
+        let credentials = Arc::clone(objects.credentials());
+        Ok((objects, GcsBucket { url, root, client, credentials }))
+    }
+
+    fn gcs_objects(self) -> object_store::Result<GoogleCloudStorage> {
         let mut builder = GoogleCloudStorageBuilder::new()
             .with_bucket_name(self.bucket)
             .with_retry(retry_config())
@@ -43,7 +58,7 @@ impl BackendBuilder<'_> {
             builder = builder.with_bearer_token(NO_TOKEN);
         }
         if builder.get_config_value(&GoogleConfigKey::BearerToken).is_some() {
-            return Ok(Arc::new(builder.build()?));
+            return builder.build();
         }
         let options = self.options.clone();
         let setup = CredentialSetup::new(builder, options, self.connector, service);
@@ -57,7 +72,7 @@ impl BackendBuilder<'_> {
             let store = store.map_err(|_| "the Google Cloud credential file has an invalid key")?;
             Ok(Arc::clone(store.credentials()))
         });
-        Ok(Arc::new(builder.with_credentials(credentials).build()?))
+        builder.with_credentials(credentials).build()
     }
 }
 

@@ -150,6 +150,7 @@ fn corrupt_key_is_not_copied() {
     let [key] = &sealed.keys(1)[..] else { panic!("one") };
     sealed.damage(key);
     let archive = &sealed.fixture.archive;
+    crate::keyspaces::remove_copies(archive.store());
     let to = archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
     let transfer = Transfer::copy(archive, to.store(), &request(None)).unwrap();
     let left = run(transfer, false).unwrap().skipped;

@@ -190,6 +190,39 @@ fn deleted_keys_are_reported_and_written_back() {
 }
 
 #[test]
+fn a_cleanup_that_only_breaks_an_older_backup_is_a_loss() {
+    let scene = Scene::in_directory();
+    scene.take_backup();
+    let mut old = scene.files("sealed/timelines");
+    old.retain(|path| path.extension().is_some_and(|it| it == "pack"));
+    scene.cluster.etcdctl(["del", "--prefix", ""]);
+    let revision = scene.cluster.etcdctl_json(["put", "new", "value"])["header"]["revision"].take();
+    scene.cluster.etcdctl(["compact", "--physical", &revision.to_string()]);
+    scene.take_backup();
+    delete(&old);
+    delete(&scene.files("sealed/keys"));
+    wait_until(&scene.address, |view| alert(view, "BackupLost").is_some());
+}
+
+#[test]
+fn small_files_that_are_cut_off_are_read_from_their_copies_and_replaced() {
+    let scene = Scene::in_directory();
+    let mut small = scene.files("sealed/keys");
+    small.insert(scene.place.path("sealed/archive.json").into());
+    small.extend(
+        scene.files("sealed/timelines").into_iter().filter(|it| it.ends_with("timeline.json")),
+    );
+    let intact: Vec<_> = small.iter().map(|path| fs::read(path).unwrap()).collect();
+    for (path, bytes) in small.iter().zip(&intact) {
+        fs::write(path, &bytes[..bytes.len() / 2]).unwrap();
+    }
+    scene.check_restore("one");
+    scene.put("two");
+    scene.take_backup();
+    assert_eq!(Vec::from_iter(small.iter().map(|path| fs::read(path).unwrap())), intact);
+}
+
+#[test]
 fn an_archive_that_was_deleted_on_purpose_is_not_healed() {
     let scene = Scene::in_directory();
     delete(&scene.files("sealed"));

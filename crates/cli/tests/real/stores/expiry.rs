@@ -6,13 +6,13 @@ use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
-use rekindle_testkit::stores::{Bucket, S3Server};
+use rekindle_testkit::stores::{Bucket, FakeGcs, S3Server};
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-const ARCHIVE: &str = "s3://bucket/etcd";
+pub(super) const ARCHIVE: &str = "s3://bucket/etcd";
 const ALERT: &str = "ArchiveExpires";
 const RULE_ID: &str = "cron-cleanup";
 const THIRTY_DAYS: &str = "<Expiration><Days>30</Days></Expiration>";
@@ -25,16 +25,16 @@ fn prefix(prefix: &str) -> String {
     format!("<Prefix>{prefix}</Prefix>")
 }
 
-struct Scene {
-    server: S3Server,
+pub(super) struct Scene {
+    pub server: S3Server,
     bucket: Bucket,
-    cluster: Cluster,
+    pub cluster: Cluster,
     scratch: tempfile::TempDir,
 }
 
 impl Scene {
     /// Starts etcd and a versioned bucket.
-    fn start() -> Self {
+    pub fn start() -> Self {
         let server = S3Server::minio();
         let bucket = server.locked_bucket("bucket");
         let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -62,20 +62,20 @@ impl Scene {
         self.scratch.path().join("config.yaml")
     }
 
-    fn init(&self, flag: &str) -> Printed {
+    pub fn init(&self, flag: &str) -> Printed {
         let mut init = self.command(&["init", ARCHIVE, flag, "--listen=127.0.0.1:0", "-w=json"]);
         init.args(["--write-config=config.yaml", "--state-dir=state"]);
         exits(0, init.arg(endpoints_flag(&self.cluster)))
     }
 
-    fn configure(&self, line: &str) {
+    pub fn configure(&self, line: &str) {
         let config = fs::read_to_string(self.config()).unwrap();
         fs::write(self.config(), format!("{line}\n{config}")).unwrap();
     }
 
-    fn configured(&self, words: &[&str]) -> Command {
+    pub fn configured(&self, words: &[&str]) -> Command {
         let mut command = rekindle(words);
-        command.arg("--config").arg(self.config());
+        command.arg("--config").arg(self.config()).current_dir(self.scratch.path());
         command
     }
 
@@ -133,6 +133,20 @@ fn setup_warns_and_the_strict_check_fails() {
     scene.configure(&format!("alerts: {{accept: [{ALERT}]}}"));
     scene.check_strictly(0);
     assert!(!scene.doctor_reports_expiry());
+}
+
+#[test]
+fn google_cloud_storage_is_asked_for_its_rules() {
+    let server = FakeGcs::start();
+    let scene = Scene { bucket: server.bucket("bucket"), ..Scene::start() };
+    assert_eq!(scene.probe("gs://bucket/etcd"), Value::Null);
+    for (prefix, is_reported) in [("logs/", false), ("etcd/", true)] {
+        let condition = serde_json::json!({"age": 30, "matchesPrefix": [prefix]});
+        server.set_lifecycle(&format!(
+            r#"[{{"action": {{"type": "Delete"}}, "condition": {condition}}}]"#
+        ));
+        assert_eq!(scene.probe("gs://bucket/etcd").is_object(), is_reported, "{prefix}");
+    }
 }
 
 #[test]

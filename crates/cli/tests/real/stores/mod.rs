@@ -1,6 +1,7 @@
 //! Tests of archives and snapshots on real object storage servers.
 
 mod archives;
+mod cold;
 mod command;
 mod destinations;
 mod encrypted_snapshots;

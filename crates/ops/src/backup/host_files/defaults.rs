@@ -1,7 +1,7 @@
 //! Chooses the files to save.
 
 use super::collect::{Selection, has_size_of_settings};
-use super::exclude::Exclusions;
+use super::exclude::{Exclusions, host_configs};
 use super::needs::{Importance, Needs, UNIT_DIRECTORIES};
 use crate::local_etcd::{
     DISTRIBUTIONS, LocalEtcd, Selector, Supervisor, discover, distributions_on_host,
@@ -53,8 +53,13 @@ pub(super) fn default_files(
     let mut selection = listed_files(context, &paths, needs);
     selection.exclusions.old_revisions = superseded_revisions(Path::new(STATIC_POD_RESOURCES));
     let named = needs.at_least(Importance::Renewable).map(|(file, _)| file.clone());
-    let of_etcd = etcd.into_iter().flat_map(LocalEtcd::files).filter(|file| file.is_file());
-    let needed = named.chain(of_etcd).chain(required.iter().map(|(path, _)| PathBuf::from(path)));
+    // The agent of a rebuilt host cannot start without the storage's CA.
+    let of_storage = host_configs(context)
+        .flat_map(|(_, config)| Vec::from_iter(config.stores().filter_map(|it| it.ca.clone())));
+    let of_etcd = etcd.into_iter().flat_map(LocalEtcd::files);
+    let needed = named
+        .chain(of_etcd.chain(of_storage).filter(|file| file.is_file()))
+        .chain(required.iter().map(|(path, _)| PathBuf::from(path)));
     selection.needed = needed.filter(|file| file.is_absolute()).filter_map(text).collect();
     let used = needs.files.keys().filter(|file| file.is_file()).chain(&needs.directories);
     selection.used = used.filter(|path| has_size_of_settings(path)).filter_map(text).collect();

@@ -72,16 +72,18 @@ pub(super) struct Exclusions {
     state_dirs: BTreeSet<PathBuf>,
 }
 
+/// The given configuration and this host's default one, with their paths.
+pub(super) fn host_configs(context: &Context) -> impl Iterator<Item = (&Path, Config)> {
+    let given = context.config().map(|(_, path)| path);
+    let paths = context.host_configs().iter().map(PathBuf::as_path).chain(given);
+    paths.filter_map(|path| Some((path, configured::read(path).ok()?)))
+}
+
 impl Exclusions {
     /// Excludes the secrets and the state of the given configuration and of this host's default one.
     pub(super) fn new(context: &Context) -> Self {
         let mut this = Self::default();
-        let given = context.config().map(|(_, path)| path);
-        for path in context.host_configs().iter().map(PathBuf::as_path).chain(given) {
-            if let Ok(config) = configured::read(path) {
-                this.add_config(path, &config);
-            }
-        }
+        host_configs(context).for_each(|(path, config)| this.add_config(path, &config));
         this
     }
 

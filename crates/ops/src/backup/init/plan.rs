@@ -8,7 +8,7 @@ use super::systemd::{self, InstalledService, ServiceAccess, ServiceSetup};
 use super::{SetupOptions, etcd, storage};
 use crate::access::agent::AgentWriter;
 use crate::access::cluster::env_var;
-use crate::access::expiry::warn_of_expiry;
+use crate::access::expiry::check_new_location;
 use crate::access::host_pins::with_agent_remedy;
 use crate::access::key_files::read_identities;
 use crate::access::key_pin::KeyPin;
@@ -125,7 +125,7 @@ impl SetupPlan {
         for warning in storage.warnings.iter().chain(unsafe_data) {
             context.warn(warning);
         }
-        plan.expiry = store.and_then(|store| warn_of_expiry(context, &store));
+        plan.expiry = store.and_then(|store| check_new_location(context, &store));
         Ok(plan)
     }
 

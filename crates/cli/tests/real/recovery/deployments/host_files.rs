@@ -127,6 +127,22 @@ fn needed_files_are_saved_beside_the_leftovers_of_an_upgrade() {
 }
 
 #[test]
+fn the_ca_of_the_storage_is_saved() {
+    let host = control_plane(1);
+    host.rekindle(0, &INIT);
+    host.paste(&format!("cp {PKI}/ca.crt /etc/rekindle/storage.pem"));
+    let path = host.path("/etc/rekindle/config.yaml");
+    let second = "{name: far, destinations: ['s3://bucket/%Y%m%d.db'], schedule: '@daily', storage: {cacert: /etc/rekindle/storage.pem}}";
+    let config = fs::read_to_string(&path).unwrap();
+    let line = config.lines().find(|line| line.trim() == "archives:").unwrap();
+    let snapshots = line.replace("archives:", &format!("snapshots: [{second}]\n{line}"));
+    fs::write(path, config.replace(line, &snapshots)).unwrap();
+    host.rekindle(0, &["save-files", ARCHIVE, CONFIG]);
+    host.rekindle(0, &["restore-files", ARCHIVE, CONFIG, "--host", NAME, "--to=/var/lib/back"]);
+    host.paste(&format!("cmp {PKI}/ca.crt back/etc/rekindle/storage.pem"));
+}
+
+#[test]
 fn a_control_plane_that_is_stopped_by_hand_keeps_its_complete_backup() {
     let host = control_plane(1);
     host.rekindle(0, &INIT);
