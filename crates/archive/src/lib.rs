@@ -49,6 +49,7 @@ pub use catalog::host_files::HostFilesEntry;
 pub use catalog::loss::Loss;
 pub use catalog::marks::GRACE_PERIOD_MS;
 pub use catalog::point_names::NamedPoint;
+pub use catalog::recorded_log::RecordedLog;
 pub use catalog::small_files::{SmallFiles, is_archive_directory};
 pub use catalog::verified::{ArchiveCheck, VerificationHistory, VerificationRecord};
 pub use catalog::witness::{MemberHash, WitnessEntry};

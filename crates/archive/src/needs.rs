@@ -128,8 +128,8 @@ impl Archive {
         Ok(dated.into_iter().map(|(_, name)| name).collect())
     }
 
-    /// Confirms that the base backup of `needs` lacks data or is gone, or that the change log after
-    /// it has a gap, and stores the loss with the verification results. Returns whether there is one.
+    /// Confirms that the base backup of `needs` lacks data or is gone, or that change log was
+    /// deleted, and stores the loss with the verification results. Returns whether there is one.
     ///
     /// With the private key, all restore points are checked, by listings only.
     pub fn record_deletion(&self, needs: &BaseNeeds, now: Moment) -> Result<bool, Error> {
@@ -140,8 +140,9 @@ impl Archive {
                 VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
             verdict = Verification::begin(self, &request)?.run(progress)?;
         }
-        if !verdict.has(FindingKind::Lost) {
-            let Some(object) = self.missing_for(needs)? else { return Ok(false) };
+        if !verdict.has(FindingKind::Lost)
+            && let Some(object) = self.missing_for(needs)?
+        {
             // Without the private key, each earlier base backup may share the missing object.
             let mut affected_bases = vec![needs.base.clone()];
             if !self.can_decrypt() {
@@ -159,6 +160,12 @@ impl Archive {
                 affected_bases,
                 is_gap: false,
             });
+        }
+        if !self.can_decrypt() {
+            verdict.findings.extend(self.find_deleted_log()?);
+        }
+        if !verdict.has(FindingKind::Lost) {
+            return Ok(false);
         }
         self.check_location()?;
         self.save_verdict(&verdict, now).map(|()| true)

@@ -33,6 +33,7 @@ mod operator_node;
 mod output;
 mod progress;
 mod screen;
+mod several_archives;
 #[cfg(test)]
 mod suggested;
 mod terminal;
@@ -106,7 +107,15 @@ fn exit_after_panic() -> ! {
 }
 
 fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
-    let Args { config, config_cluster, config_note, key_precedence, log, command } = args;
+    let Args {
+        config,
+        config_cluster,
+        config_note,
+        key_precedence,
+        several_archives,
+        log,
+        command,
+    } = args;
     let mode = match command {
         Command::Capture(_) | Command::AutoRecovery(_) => logging::Mode::Foreground,
         Command::OnHost(_) => logging::Mode::HostStep,
@@ -142,19 +151,37 @@ fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
         }
         (_, None) => context,
     };
+    let execute =
+        |context: &Context, command| execute(context, command, config, cluster, default_config);
+    let Some(several) = several_archives else { return execute(&context, command) };
+    several_archives::run(&context, &several, |place| {
+        let (args, flags) = command_line::parse_for(normalize_args(std::env::args_os()), place)?;
+        execute(&context.for_attempt().with_inherited_flags(Arc::new(flags)), args.command)
+    })
+}
+
+/// Runs a command, and completes the advice of its error. `default_config` is the configuration if it
+/// was found without `--config`.
+fn execute(
+    context: &Context,
+    command: Command,
+    config: Option<&Path>,
+    cluster: Option<&str>,
+    default_config: Option<&Path>,
+) -> Result<(), Failure> {
     let rejected = RejectedFlags::of(&command);
     // A diagnosis is itself the safe command, and the coordinator completes the error of a step.
     let may_refuse =
         !matches!(command, Command::Check(_) | Command::Doctor(_) | Command::OnHost(_));
     let given = Vec::from_iter(std::env::args_os().map(|word| word.to_string_lossy().into_owned()));
-    dispatch(&context, command, config, cluster).map_err(|failure| {
-        let failure = complete_failure(&context, failure);
+    dispatch(context, command, config, cluster).map_err(|failure| {
+        let failure = complete_failure(context, failure);
         let failure = match rejected {
             Some(rejected) => rejected.remove_from(failure),
             None => failure,
         };
         let failure =
-            if may_refuse { with_safe_command_first(&context, failure, &given) } else { failure };
+            if may_refuse { with_safe_command_first(context, failure, &given) } else { failure };
         let failure = default_config.into_iter().fold(failure, command_line::keep_in_advice);
         let remedy = failure.remedy.map(|it| it.display_as(|command| context.shorten(command)));
         Failure { remedy, ..failure }

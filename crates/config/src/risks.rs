@@ -58,7 +58,7 @@ pub fn find_risks(cluster: &Cluster, host_info: HostInfo<'_>) -> Vec<SetupRisk> 
             kind: RiskKind::OneDestination,
             subject: String::new(),
             summary: "all backups are stored on a single disk or in a single bucket".to_owned(),
-            remedy: "add an archive in a second location to the configuration. If one location is \
+            remedy: "add an archive in a second location with `rekindle init LOCATION`. If one location is \
                      enough, add `alerts: {accept: [OneDestination]}` instead",
         });
     }

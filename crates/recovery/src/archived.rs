@@ -3,7 +3,7 @@
 use rekindle_archive::points::Catalog;
 use rekindle_archive::{Archive, BaseEntry, HistoryRecord, read_base};
 use rekindle_etcd::{Backend, Member};
-use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::archive::read_configured;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
@@ -31,7 +31,7 @@ impl Histories {
         keys: &ReadKeyOptions,
     ) -> impl Iterator<Item = Result<Self, Failure>> {
         context.cluster().into_iter().flat_map(|cluster| &cluster.archives).map(|configured| {
-            Self::of(&Catalog::read(&unlock(context, open_configured(configured)?, keys)?)?)
+            Self::of(&Catalog::read(&unlock(context, read_configured(configured)?, keys)?)?)
         })
     }
 

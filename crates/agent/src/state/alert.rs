@@ -183,8 +183,8 @@ alerts! {
     ArchiveInCluster: State, [Warning], "Archive is stored in its own cluster",
         "An archive is stored inside the cluster that it backs up, or on a member's host.";
     ArchiveExpires: State, [Warning], "Storage will delete backup data",
-        "The storage announces that it will delete objects of an archive, usually because of a \
-         lifecycle rule. Resolves when the rule is gone: usually within `alerts.maxLag`, and \
+        "The storage announces that it will delete objects of an archive, or move them to cold \
+         storage, usually because of a lifecycle rule. Resolves when the rule is gone: usually within `alerts.maxLag`, and \
          otherwise within 30 minutes.";
     IdentitiesOnHost: State, [Warning], "Private keys are only on an etcd host",
         "All private keys that decrypt an archive are stored on the host of an etcd member. If \

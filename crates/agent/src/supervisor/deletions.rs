@@ -10,7 +10,9 @@ use crate::jobs::records::now;
 use crate::log::Level;
 use crate::state::alert::RECHECK_INTERVAL;
 use crate::state::deletions::Deletions;
-use rekindle_archive::{Archive, BaseNeeds, Error, ListedObject, SmallFiles, Survey};
+use rekindle_archive::{
+    Archive, BaseNeeds, Error, ListedObject, RecordedLog, SmallFiles, StoreErrorKind, Survey,
+};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -29,6 +31,8 @@ pub(super) struct DeletionWatch {
     remaining: Option<Remainder>,
     /// The base backup for which a loss was last looked for, and the time of that attempt.
     recorded: Option<(String, Instant)>,
+    /// The change log between the base backups in the last listing.
+    listed_log: Option<RecordedLog>,
 }
 
 /// What a check has found left of an archive.
@@ -106,7 +110,7 @@ impl DeletionWatch {
                  The next base backup will be a full one"
             ));
         }
-        if lacks_data {
+        if self.has_lost_log(archive, survey) || lacks_data {
             self.record_loss(target, archive);
         }
         self.heal(target, (archive, survey), &missing_files, lacks_data)?;
@@ -115,6 +119,23 @@ impl DeletionWatch {
         let probes = probes.filter(|_| is_intact).cloned().collect();
         target.update(|it| (it.probes, it.has_failed_probe) = (probes, false));
         Ok(lacks_data || cold.is_some())
+    }
+
+    /// Records the change log between the base backups whenever it changes. Returns whether some is
+    /// newly missing.
+    fn has_lost_log(&mut self, archive: &Archive, survey: &Survey<'_>) -> bool {
+        let listed = Some(RecordedLog::between_bases(&survey.objects));
+        if listed == self.listed_log {
+            return false;
+        }
+        let recorded = archive.record_log(&survey.objects);
+        // A host that only saves may not write verification results.
+        if !matches!(&recorded, Err(Error::Store(error)) if error.kind != StoreErrorKind::Denied) {
+            self.listed_log = listed;
+        }
+        let has_lost = recorded.is_ok_and(|log| !log.missing_in(&survey.objects).is_empty());
+        self.recorded.take_if(|_| has_lost);
+        has_lost
     }
 
     /// Checks an archive that cannot be opened. If neither `archive.json` nor a copy of it is left,

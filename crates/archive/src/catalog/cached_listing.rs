@@ -3,9 +3,9 @@
 //! A restore plan runs about ten checks, and each needs the base backups, the change log or the
 //! erasure marks. In object storage, listing them for each check takes seconds.
 //!
-//! Invariant: the cache replaces only the listings of readers: [`Archive::listed_bases`],
-//! [`Archive::list_condensed`] and [`Archive::listed_erasures`]. A complete listing always comes from
-//! the store. So does a second look, which must use [`Archive::uncached`].
+//! Invariant: this listing serves only readers: [`Archive::listed_bases`], [`Archive::list_condensed`]
+//! and [`Archive::listed_erasures`]. A complete listing comes from the store, whose own cache has small
+//! ones. A second look must use [`Archive::uncached`].
 
 use super::Archive;
 use super::index::IndexedObject;
@@ -31,12 +31,16 @@ pub(super) struct CachedListing {
 
 impl Archive {
     /// Lists the archive, and returns a handle on which readers use this listing instead of making
-    /// their own. They do not see later backups, so the handle serves one operation.
+    /// their own. They do not see later backups, so the handle serves one operation. A handle that has a
+    /// listing keeps it.
     ///
     /// # Errors
     /// [`Error::Store`] if the timelines cannot be listed.
     pub fn with_cached_listing(&self) -> Result<Self, Error> {
-        let archive = self.uncached();
+        if self.has_cached_listing() {
+            return Ok(self.clone());
+        }
+        let archive = Self { store: self.store.clone().with_read_cache(), ..self.clone() };
         // Segments are written before the base backup or the mark that depends on them. The log is
         // listed last, so that it has all of those.
         let (erased, bases) = thread::scope(|scope| {
@@ -46,6 +50,7 @@ impl Archive {
         })?;
         // A base backup is restorable without the marks, so only a reader that needs them may fail.
         let Ok(erased) = erased else { return Ok(archive) };
+        archive.store.list_ahead(&[names::TIMELINES, names::HISTORY_RECORDS, names::VERIFIED]);
         let timelines = archive.list_condensed(names::TIMELINES, None)?;
         let cached = CachedListing { erased, bases, timelines, last_index: Mutex::default() };
         Ok(Self { cached: Some(Arc::new(cached)), ..archive })
@@ -53,7 +58,7 @@ impl Archive {
 
     /// This archive without a cached listing, so that readers see the store's present contents.
     pub fn uncached(&self) -> Self {
-        Self { cached: None, ..self.clone() }
+        Self { cached: None, store: self.store.with_new_listings(), ..self.clone() }
     }
 
     pub(crate) fn has_cached_listing(&self) -> bool {

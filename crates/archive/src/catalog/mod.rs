@@ -13,6 +13,7 @@ pub(crate) mod marks;
 pub(crate) mod object;
 mod old_versions;
 pub(crate) mod point_names;
+pub(crate) mod recorded_log;
 pub(crate) mod small_files;
 pub(crate) mod timeline;
 pub(crate) mod verified;
@@ -76,6 +77,15 @@ impl ArchiveFile {
             Err(Error::Store(error)) if error.is_cold() => None,
             read => Some(read?),
         };
+        if original.is_some() {
+            store.list_ahead(&[
+                names::COPIES,
+                names::KEYS,
+                names::PRUNE,
+                names::TIMELINES,
+                names::VERIFIED,
+            ]);
+        }
         let copies = Copies::list(&store).or_else(|error| {
             use StoreErrorKind::{Throttled, Unavailable, Unreachable};
             // A host may lack the permission to list. Any other lasting error recurs where it matters.
@@ -125,7 +135,9 @@ impl Listing {
         let own = format!("{}/", names::bases(base.header.facts.timeline));
         let is_older = move |error: &Error| {
             let name = error.object().filter(|name| name.contains(&own));
-            name.and_then(names::parse_base).is_some_and(|last| last < base.header.facts.last)
+            // A base backup in cold storage is intact, so at the same revision it has the same data.
+            let is_before = |last| last < base.revision() || last == base.revision() && error.is_cold();
+            name.and_then(names::parse_base).is_some_and(is_before)
         };
         self.unreadable.iter().filter(move |error| !is_older(error))
     }
@@ -619,8 +631,14 @@ impl Archive {
     ) -> Result<Inventory, Error> {
         let mut listed = Vec::new();
         for timeline in timelines.collect::<BTreeSet<_>>() {
-            listed.append(&mut self.store.list(&names::packs(timeline))?);
-            listed.append(&mut self.store.list(&names::log(timeline))?);
+            std::thread::scope(|scope| {
+                let packs = cached_listing::spawn(scope, || {
+                    Ok(self.store.list(&names::packs(timeline))?)
+                })?;
+                listed.append(&mut self.store.list(&names::log(timeline))?);
+                listed.append(&mut cached_listing::join(packs)?);
+                Ok::<_, Error>(())
+            })?;
         }
         Ok(Inventory::from_listing(listed))
     }

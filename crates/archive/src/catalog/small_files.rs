@@ -114,7 +114,14 @@ impl Archive {
     /// A failure is only logged, because no backup depends on the copies yet. A host that only saves
     /// may not read the key files.
     pub fn copy_small_files(&self, timeline: Option<TimelineId>) {
-        match self.try_copy_small_files(timeline) {
+        let archive = self.uncached();
+        archive.store.list_ahead(&[
+            names::COPIES,
+            names::TIMELINES,
+            names::KEYS,
+            names::HISTORY_RECORDS,
+        ]);
+        match archive.try_copy_small_files(timeline) {
             Err(Error::Store(error)) if error.is_read_refused() => tracing::debug!("{error}"),
             Err(error) => tracing::warn!("cannot copy archive.json and the key files: {error}"),
             Ok(()) => {}

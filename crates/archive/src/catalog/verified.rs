@@ -9,6 +9,7 @@
 //! always verified regardless.
 
 use super::loss::Loss;
+use super::recorded_log::RecordedLog;
 use super::{Archive, marks, now, object};
 use crate::error::Error;
 use crate::format::header::Moment;
@@ -52,6 +53,9 @@ struct VerifiedFile {
     /// The start time in Unix milliseconds, and the duration in milliseconds, of the last passed drill.
     #[serde(default, rename = "lastDrillMs", skip_serializing_if = "Option::is_none")]
     last_drill_ms: Option<(i64, u64)>,
+    /// The change log that the archive must have.
+    #[serde(default, skip_serializing_if = "RecordedLog::is_empty")]
+    log: RecordedLog,
 }
 
 /// A check of an archive whose last success is stored in the archive.
@@ -94,6 +98,8 @@ pub struct VerificationHistory {
     pub files_deleted_at: Option<Moment>,
     /// The start time and the duration of the last passed drill that stored them.
     pub last_drill: Option<(Moment, Duration)>,
+    /// The change log that the archive must have.
+    pub log: RecordedLog,
 }
 
 impl VerificationHistory {
@@ -161,6 +167,10 @@ fn last_drill<'a>(files: impl Iterator<Item = &'a VerifiedFile>) -> Option<(Mome
     drills.filter(|(at, _)| *at <= now()).max()
 }
 
+fn recorded_log<'a>(files: impl Iterator<Item = &'a VerifiedFile>) -> RecordedLog {
+    files.fold(RecordedLog::default(), |log, file| log.merge(&file.log))
+}
+
 impl PointFile {
     fn parse(&self) -> Option<VerificationRecord> {
         let level = match self.level.as_deref() {
@@ -217,7 +227,7 @@ impl Archive {
     ) -> Result<(), Error> {
         // Results of base backups are not rewritten, because a concurrent prune may be removing
         // some. A file that supersedes such results must stay for as long as they do.
-        let (mut files, _) = self.read_verified_files()?;
+        let (mut files, _) = self.uncached().read_verified_files()?;
         let with_points =
             files.iter().filter(|(_, file)| !file.points.is_empty() || file.loss.is_some());
         let with_points: BTreeSet<_> = with_points.map(|(name, _)| name.clone()).collect();
@@ -229,8 +239,9 @@ impl Archive {
         *last = started_at.max(*last);
         let files_deleted_at = last_deletion(files.values());
         let last_drill = last_drill(files.values()).max(Some(started_at).zip(drill_duration));
+        let log = recorded_log(files.values());
         let history =
-            VerificationHistory { passed, files_deleted_at, last_drill, ..Default::default() };
+            VerificationHistory { passed, files_deleted_at, last_drill, log, ..Default::default() };
         self.write_verified(files.into_keys().collect(), history).map(drop)
     }
 
@@ -296,7 +307,11 @@ impl Archive {
         })
     }
 
-    fn amend_verified(&self, amend: impl FnOnce(&mut VerificationHistory)) -> Result<(), Error> {
+    pub(super) fn amend_verified(
+        &self,
+        amend: impl FnOnce(&mut VerificationHistory),
+    ) -> Result<(), Error> {
+        self.store().drop_listings();
         let existing = self.base_names()?;
         let (files, before) = self.read_verified()?;
         let mut history = before.clone();
@@ -306,6 +321,7 @@ impl Archive {
         history
             .points
             .retain(|name, _| existing.contains(name) || before.points.contains_key(name));
+        history.log.retain(|id| existing.iter().any(|base| names::timeline_of(base) == Some(id)));
         if history == before {
             return Ok(());
         }
@@ -374,7 +390,7 @@ impl Archive {
     fn write_verified(
         &self,
         files: Vec<String>,
-        VerificationHistory { points, passed, loss, files_deleted_at, last_drill }: VerificationHistory,
+        VerificationHistory { points, passed, loss, files_deleted_at, last_drill, log }: VerificationHistory,
     ) -> Result<String, Error> {
         let point =
             |(name, VerificationRecord { level, at }): (String, VerificationRecord)| {
@@ -393,6 +409,7 @@ impl Archive {
             points,
             passed,
             loss,
+            log,
             files_deleted_ms: files_deleted_at.map(|at| at.0),
             last_drill_ms: last_drill
                 .and_then(|(at, duration)| Some((at.0, duration.as_millis().try_into().ok()?))),
@@ -444,7 +461,9 @@ impl Archive {
         let loss = loss.or_else(|| Loss::of_bases(lost.map(|(name, point)| (name, point.at))));
         let files_deleted_at = last_deletion(files.values());
         let last_drill = last_drill(files.values());
-        let history = VerificationHistory { points, passed, loss, files_deleted_at, last_drill };
+        let log = recorded_log(files.values());
+        let history =
+            VerificationHistory { points, passed, loss, files_deleted_at, last_drill, log };
         Ok((files.into_keys().collect(), history))
     }
 
@@ -458,6 +477,8 @@ impl Archive {
                     all = false;
                     continue;
                 }
+                // Like an invalid file, it is replaced by the next results.
+                Err(error) if error.is_cold() => bytes::Bytes::new(),
                 read => read?,
             };
             match from_json(&self.store().full_name(&found.name), &bytes) {

@@ -97,8 +97,15 @@ impl Archive {
     /// Lists the member hashes in revision order. Unreadable ones are skipped here and reported by
     /// verification.
     pub fn witnesses(&self) -> Result<Vec<WitnessEntry>, Error> {
+        self.last_witnesses(usize::MAX)
+    }
+
+    /// Like [`Self::witnesses`], but only the `count` with the highest revisions.
+    pub fn last_witnesses(&self, count: usize) -> Result<Vec<WitnessEntry>, Error> {
         let mut listed = self.list_without_unmerged(names::TIMELINES)?;
         listed.retain(|found| names::parse_witness(&found.name).is_some());
+        listed.sort_by_key(|found| std::cmp::Reverse(names::parse_witness(&found.name)));
+        listed.truncate(count);
         let starts = self.store().read_starts(listed.clone(), MAX_HEADER_LEN as u64);
         let entry = |(ListedObject { name, bytes }, start): (_, Result<bytes::Bytes, _>)| {
             let full_name = self.store().full_name(&name);

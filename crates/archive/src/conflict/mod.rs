@@ -12,10 +12,12 @@ use crate::catalog::index::RevisionSpan;
 use crate::catalog::{Archive, Listing};
 use crate::error::Error;
 use crate::format::TimelineId;
+use crate::format::base::PartKind;
 use crate::names;
 use crate::plan::cover::contiguous_ranges;
 use crate::plan::entry::BaseEntry;
 use crate::read::log_tail::ErasedObjects;
+use crate::read::read_base;
 pub(crate) use final_keys::{FinalKeys, Junction};
 use records::CompareOutcome;
 use rekindle_etcd::Revision;
@@ -125,7 +127,41 @@ impl<'a> TimelineChecker<'a> {
         base: &BaseEntry,
         found: &mut ConsistencyReport,
     ) -> Result<(), Error> {
-        self.checks_below(base).into_iter().try_for_each(|check| self.run(check, found))
+        self.run_all(&self.checks_below(base), found)
+    }
+
+    /// Runs comparisons, after requesting the small objects of all of them.
+    fn run_all(
+        &self,
+        checks: &[ConflictCheck<'_>],
+        found: &mut ConsistencyReport,
+    ) -> Result<(), Error> {
+        let archive = self.reader.archive;
+        if archive.store().has_read_cache() {
+            checks.iter().for_each(|check| self.read_ahead(*check));
+        }
+        checks.iter().try_for_each(|check| self.run(*check, found))
+    }
+
+    fn read_ahead(&self, check: ConflictCheck<'_>) {
+        let (archive, (first, last)) = (self.reader.archive, check.range);
+        let log = self.reader.log.iter().filter(|it| it.first <= last && it.last >= first);
+        archive.store().read_ahead(log.map(|segment| segment.name.as_str()));
+        let older = match check.against {
+            CompareTarget::Base(older) => Some(older),
+            CompareTarget::Log => None,
+        };
+        // The comparison reports a base backup that cannot be read.
+        let bases =
+            older.into_iter().chain([check.base]).filter_map(|it| read_base(archive, it).ok());
+        for part in bases.flat_map(|base| base.parts) {
+            if let PartKind::Pack { id, .. } = part.kind
+                && part.first.revision <= last
+                && part.last.revision >= first
+            {
+                archive.store().read_ahead([names::pack(part.timeline, id).as_str()]);
+            }
+        }
     }
 
     fn checks_below<'b>(&'b self, base: &'b BaseEntry) -> Vec<ConflictCheck<'b>> {
@@ -254,9 +290,7 @@ impl Archive {
         let timeline =
             TimelineChecker::open(self, &listing.bases, base.header.facts.timeline, &|| Ok(()))?;
         let mut found = ConsistencyReport::default();
-        for check in timeline.checks_of_point(base, to) {
-            timeline.run(check, &mut found)?;
-        }
+        timeline.run_all(&timeline.checks_of_point(base, to), &mut found)?;
         found.fail_on_store_error()
     }
 
@@ -266,16 +300,18 @@ impl Archive {
         timeline: TimelineId,
         ranges: &[RevisionSpan],
     ) -> Result<Vec<Conflict>, Error> {
-        let listing = self.list()?;
+        let listing = self.read_base_headers(self.listed_bases(names::TIMELINES)?)?;
         let timeline = TimelineChecker::open(self, &listing.bases, timeline, &|| Ok(()))?;
-        let mut found = ConsistencyReport::default();
-        for check in timeline.bases.iter().flat_map(|base| timeline.checks_below(base)) {
+        let needed = |check: ConflictCheck<'_>| {
             let (first, last) = check.range;
             let touched = ranges.iter().filter(|(from, to)| *from <= last && *to >= first);
-            if let Some(enough) = touched.map(|(_, to)| *to).max() {
-                timeline.run(ConflictCheck { stop_at: enough, ..check }, &mut found)?;
-            }
-        }
+            touched.map(|(_, to)| *to).max()
+        };
+        let checks = timeline.bases.iter().flat_map(|base| timeline.checks_below(base));
+        let checks =
+            checks.filter_map(|check| Some(ConflictCheck { stop_at: needed(check)?, ..check }));
+        let mut found = ConsistencyReport::default();
+        timeline.run_all(&Vec::from_iter(checks), &mut found)?;
         Ok(found.fail_on_store_error()?.conflicts)
     }
 }

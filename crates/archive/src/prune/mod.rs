@@ -24,6 +24,7 @@ use crate::catalog::marks::{
     DeletionMark, GRACE_PERIOD_MS, age, remove, remove_void_mark, write_mark,
 };
 use crate::catalog::point_names::NamedPoint;
+use crate::catalog::recorded_log::removed_ranges;
 use crate::catalog::{Archive, host_files, object};
 use crate::error::Error;
 use crate::format::base::Base;
@@ -292,6 +293,10 @@ impl PrunePlan {
         let (_, still) = state.marked(&before, |_| false);
         let is_new = |it: &&ListedObject| !needed.contains(&it.name) && !still.contains(&it.name);
         let fresh: Vec<_> = state.data.iter().filter(is_new).map(|it| it.name.clone()).collect();
+        let removed = removed_ranges(&state.data, |name| needed.contains(name));
+        if !is_full {
+            archive.release_log(&removed)?;
+        }
         state.remove_expired(
             archive,
             &before,
@@ -302,6 +307,7 @@ impl PrunePlan {
         // The deletions have freed space by now.
         if is_full {
             archive.remove_verified(&deleted)?;
+            archive.release_log(&removed)?;
         }
         // Write the new mark last, when a full store has space for it.
         done.marked = fresh.len();

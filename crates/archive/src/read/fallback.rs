@@ -69,6 +69,7 @@ pub(crate) fn open_substitutes<T>(
 ) -> Result<Vec<T>, Error> {
     let timeline = names::timeline_of(&piece.name).filter(|_| fault.is_corrupt_or_missing());
     let Some(timeline) = timeline else { return Err(fault) };
+    let archive = &archive.uncached();
     let erased = ErasedObjects::read(archive)?;
     let mut log = erased.live_segments(&archive.inventory(std::iter::once(timeline))?, timeline);
     while let Some(others) = find_substitutes(&log, &piece.name, (piece.from, piece.to), scope) {

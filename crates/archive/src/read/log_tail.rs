@@ -105,8 +105,9 @@ impl Archive {
     /// Whether all segments of a tail (the log to apply after a base backup) still exist, and none
     /// was affected by an erasure since the tail was planned.
     pub fn has_tail(&self, tail: &Tail) -> Result<bool, Error> {
-        let erased = ErasedObjects::read(self)?;
-        let inventory = self.inventory(std::iter::once(tail.timeline))?;
+        let archive = self.uncached();
+        let erased = ErasedObjects::read(&archive)?;
+        let inventory = archive.inventory(std::iter::once(tail.timeline))?;
         let living = erased.live_segments(&inventory, tail.timeline);
         let names: BTreeSet<_> = living.iter().map(|segment| &segment.name).collect();
         Ok(tail.slices.iter().all(|piece| names.contains(&piece.name)))
@@ -363,8 +364,9 @@ impl<'a> LogAfterBase<'a> {
 
     /// The unmerged segments within `merged` that this log does not have.
     fn unlisted_inputs(&self, merged: &SegmentEntry) -> Result<Vec<SegmentEntry>, Error> {
-        let (erased, timeline) = (ErasedObjects::read(self.archive)?, self.entry.timeline());
-        let inventory = self.archive.inventory(std::iter::once(timeline))?;
+        let archive = self.archive.uncached();
+        let (erased, timeline) = (ErasedObjects::read(&archive)?, self.entry.timeline());
+        let inventory = archive.inventory(std::iter::once(timeline))?;
         let known: BTreeSet<_> = self.log.iter().map(|it| &it.name).collect();
         let mut log = erased.readable_segments(&inventory, timeline);
         log.retain(|it| {

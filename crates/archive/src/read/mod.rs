@@ -29,13 +29,15 @@ use crate::format::{DIGEST_LEN, FormatError, LogDigest, ObjectKind, ValueDigeste
 use crate::names;
 use crate::plan::entry::BaseEntry;
 use crate::store::ListedObject;
+use crate::store::{PendingRequest, Store};
+use bytes::Bytes;
 use fallback::{EpochScope, open_substitutes};
 use log_tail::{ErasedObjects, Tail, TailSlice};
 use parking_lot::Mutex;
 use rekindle_bolt::Pair;
 use rekindle_etcd::restore::{Records, RecordsFault};
 use rekindle_etcd::{Backend, RecordKey, Revision};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -49,6 +51,11 @@ const THREADS: usize = 2;
 /// Below this many bytes, one opener thread and one decompression thread are used, because starting
 /// more would take longer than the work.
 const SINGLE_THREAD_BYTES: u64 = 1 << 20;
+/// The number of bytes that are requested from a bucket ahead of the openers. It hides 100 ms of latency
+/// at 300 MB/s.
+const READ_AHEAD_BYTES: u64 = 32 << 20;
+/// The maximum number of those requests.
+const READ_AHEAD_OBJECTS: usize = 32;
 /// The capacity, in blocks, of the queues before and after each decompression thread.
 const QUEUE_CAPACITY: usize = 1;
 
@@ -190,7 +197,7 @@ impl BaseRecords {
     ) -> Result<Self, Error> {
         // The user may have taken long to confirm the plan since the archive was listed.
         if let Some(tail) = tail.filter(|_| archive.has_cached_listing()) {
-            check_not_erased(archive, entry, tail, &ErasedObjects::read(archive)?)?;
+            check_not_erased(archive, entry, tail, &ErasedObjects::read(&archive.uncached())?)?;
         }
         let records = Self::from_ranges(archive, entry, ReadRange::all(base, tail))?;
         let last = Backend::open(base.frame.as_slice())?.facts()?.last_record;
@@ -497,13 +504,15 @@ struct Opener {
 
 /// An object to read, with its index if only a slice of it is read.
 type OpenRequest = (Arc<ObjectSource>, Option<Arc<IndexedObject>>);
+/// An [`OpenRequest`], with the download of its object if that has begun.
+type StartedRequest = (OpenRequest, Option<PendingRequest<Bytes>>);
 /// The result of opening an object. Has several entries if other segments replace a corrupt one.
 type OpenResult = Result<Vec<(Arc<ObjectSource>, OpenedRun)>, Error>;
 
 impl Opener {
-    fn run(self, coming: &Receiver<OpenRequest>, opened: &SyncSender<OpenResult>) {
-        for (source, index) in coming {
-            let readied = match self.open(&source, index.as_deref()) {
+    fn run(self, coming: &Receiver<StartedRequest>, opened: &SyncSender<OpenResult>) {
+        for ((source, index), pending) in coming {
+            let readied = match self.open(&source, index.as_deref(), pending) {
                 Ok(object) => Ok(vec![(source, object)]),
                 Err(error) => self.open_substitutes(&source, error),
             };
@@ -523,7 +532,7 @@ impl Opener {
         let opened = open_substitutes(&self.archive, &piece, (error, whose), |other| {
             let TailSlice { name, bytes, from, to } = other.clone();
             let source = ObjectSource { name, bytes, span: Some((from, to)), ..source.clone() };
-            let object = self.open(&source, None)?;
+            let object = self.open(&source, None, None)?;
             Ok((Arc::new(source), object))
         })?;
         self.corrupt_segments.lock().insert(name, why);
@@ -534,14 +543,16 @@ impl Opener {
         &self,
         source: &ObjectSource,
         index: Option<&IndexedObject>,
+        pending: Option<PendingRequest<Bytes>>,
     ) -> Result<OpenedRun, Error> {
         let store = self.archive.store();
         let name = store.full_name(&source.name);
         let opened = match index.zip(source.span) {
             Some((index, clip)) => index.slice(clip)?,
             None => {
-                let bytes =
-                    store.read(&source.name, source.bytes).map_err(Error::from_read_error)?;
+                let pending =
+                    pending.unwrap_or_else(|| store.spawn_read(&source.name, source.bytes));
+                let bytes = pending.wait().map_err(Error::from_read_error)?;
                 let kind =
                     if source.span.is_some() { ObjectKind::Segment } else { ObjectKind::Pack };
                 object::open_run(&self.archive, &name, kind, bytes)?
@@ -559,7 +570,7 @@ impl Opener {
 struct Dispatcher {
     archive: Archive,
     /// The channels of the opener threads, which are used round-robin.
-    openers: Vec<(SyncSender<OpenRequest>, Receiver<OpenResult>)>,
+    openers: Vec<(SyncSender<StartedRequest>, Receiver<OpenResult>)>,
     jobs: Vec<SyncSender<Result<DecompressJob, Error>>>,
     next_worker: usize,
 }
@@ -569,7 +580,8 @@ impl Dispatcher {
         let (archive, mut index) = (self.archive.clone(), None);
         let all = sources.into_iter().flat_map(|source| split_source(&archive, source, &mut index));
         let ahead = self.openers.len();
-        for (number, coming) in all.map(Some).chain(vec![None; ahead]).enumerate() {
+        let all = read_ahead(archive.store(), all).map(Some);
+        for (number, coming) in all.chain(std::iter::repeat_with(|| None).take(ahead)).enumerate() {
             let Some((to_open, opened)) = self.openers.get(number % ahead) else { return };
             // Collect an opener's previous result before sending it the next object.
             let last = number.checked_sub(ahead);
@@ -617,6 +629,25 @@ impl Dispatcher {
         self.next_worker = (self.next_worker + 1) % self.jobs.len();
         jobs.send(job).is_ok()
     }
+}
+
+/// Starts the downloads of `requests` before their turn, so that a distant storage keeps sending.
+fn read_ahead(
+    store: &Store,
+    mut requests: impl Iterator<Item = OpenRequest>,
+) -> impl Iterator<Item = StartedRequest> {
+    let mut started: VecDeque<StartedRequest> = VecDeque::new();
+    std::iter::from_fn(move || {
+        while started.len() < READ_AHEAD_OBJECTS
+            && started.iter().map(|((source, _), _)| source.bytes).sum::<u64>() < READ_AHEAD_BYTES
+            && let Some((source, index)) = requests.next()
+        {
+            let is_early = index.is_none() && !store.is_directory();
+            let pending = is_early.then(|| store.spawn_read(&source.name, source.bytes));
+            started.push_back(((source, index), pending));
+        }
+        started.pop_front()
+    })
 }
 
 /// Splits a large segment into slices, and leaves other sources whole. `index` caches the previous

@@ -54,7 +54,7 @@ impl Archive {
                 let span = (segment.first.max(from), segment.last.min(to));
                 (span, ListedObject { name: segment.name, bytes: segment.bytes })
             }));
-            let conflicts = self.conflicts_in(timeline, &[(Revision::default(), to)])?;
+            let conflicts = self.conflicts_in(timeline, &[(from, to)])?;
             warnings.extend(conflicts.into_iter().map(|conflict| conflict.into_error(self)));
         }
         segments.sort_by_key(|(span, _)| *span);

@@ -27,6 +27,7 @@ mod open;
 mod prefix;
 mod probe;
 mod ranged;
+mod read_cache;
 mod reader;
 mod reload;
 mod response;
@@ -83,7 +84,9 @@ use std::sync::{Arc, Weak};
 use tokio::runtime::Runtime;
 
 /// Maximum number of concurrent requests in a batch.
-const MAX_CONCURRENT_REQUESTS: usize = 16;
+const MAX_CONCURRENT_REQUESTS: usize = 32;
+/// Number of names in one response of S3 and Google Cloud Storage.
+const PAGE_LEN: usize = 1000;
 /// Number of runtime threads that run requests, in addition to the callers' threads.
 const WORKER_THREADS: usize = 2;
 /// Maximum number of threads for file I/O. One thread per request would waste memory, because the
@@ -143,6 +146,8 @@ struct StoreInner {
     is_single_writer: bool,
     /// The copies that are read in place of missing small files.
     copies: Arc<Copies>,
+    /// The objects and listings that this command has read.
+    cache: Option<read_cache::ReadCache>,
     /// A pool of reusable buffers from earlier reads.
     buffers: BufferPool,
 }
@@ -237,6 +242,7 @@ impl Store {
             root: None,
             is_single_writer: false,
             copies: Arc::default(),
+            cache: None,
             buffers: BufferPool::default(),
         };
         Ok(Self { inner: objects, runtime })
@@ -251,6 +257,11 @@ impl Store {
     pub fn discovered_region(&self) -> Option<String> {
         let s3 = self.inner.s3.as_ref()?;
         Some(s3.target().region).filter(|region| *region != s3.settings().target.region)
+    }
+
+    /// Whether the store is a local or mounted directory.
+    pub(crate) fn is_directory(&self) -> bool {
+        self.inner.root.is_some()
     }
 
     /// The object's name prefixed with the store's location, for display.
@@ -320,6 +331,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`] if the request fails.
     pub fn remove(&self, name: &str) -> Result<(), StoreError> {
+        self.inner.record_change(name);
         let path = object_path(name);
         let removed = self.runtime.block_on(self.inner.store.delete(&path));
         match removed.map_err(|error| self.inner.error("removing", name, &error)) {
@@ -359,6 +371,11 @@ impl Store {
                 return Ok(Bytes::new());
             }
             let len = range.end - range.start;
+            let cached = self.inner.get_cached(&name).await.and_then(Result::ok);
+            if let Some(all) = cached.filter(|all| range.end <= all.len() as u64) {
+                let offset = |at: u64| usize::try_from(at).unwrap_or_default();
+                return Ok(all.slice(offset(range.start)..offset(range.end)));
+            }
             let found =
                 self.inner.or_copy(&name, |name| self.inner.get_chunk(name, range.clone(), None));
             self.inner.read_body(&name, found.await?, len).await
@@ -455,6 +472,9 @@ impl StoreInner {
         error: &object_store::Error,
     ) -> StoreError {
         let fault = classify_error(operation, self.full_name(name), error);
+        if let (Some(cache), StoreErrorKind::NotFound) = (&self.cache, fault.kind) {
+            cache.record_missing(name);
+        }
         StoreError { cause: redact(&self.secrets, &fault.cause), ..fault }
     }
 
@@ -464,6 +484,16 @@ impl StoreInner {
         if let Some(announcements) = &self.announcements {
             announcements.record(name, response);
         }
+    }
+
+    fn record_change(&self, name: &str) {
+        self.cache.iter().for_each(|cache| cache.record_change(name));
+    }
+
+    /// Converts an entry of a listing, and keeps what it says about the storage class.
+    fn listed(&self, object: ObjectMeta) -> ListedObject {
+        self.cold.record_listed(&object);
+        ListedObject { name: object.location.into(), bytes: object.size }
     }
 
     fn recycle(&self, mut bytes: Bytes) {
@@ -477,13 +507,17 @@ impl StoreInner {
     async fn create(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
         let len = bytes.len() as u64;
         self.check_root("creating", name)?;
+        self.record_change(name);
         // Some stores check their retention policy before the request's condition.
         let failed = |fault: StoreError| match fault.kind {
             StoreErrorKind::Retained => StoreError { kind: StoreErrorKind::Exists, ..fault },
             _ => fault,
         };
         match self.put_new(name, &bytes).await.map_err(failed) {
-            Err(fault) if fault.kind == StoreErrorKind::Exists => match self.get(name, len).await {
+            Err(fault) if fault.kind == StoreErrorKind::Exists => match self
+                .or_copy(name, |name| self.get(name, len))
+                .await
+            {
                 Ok(existing) if existing == bytes => Ok(()),
                 Ok(_) => Err(fault),
                 Err(unread) if unread.kind == StoreErrorKind::TooLarge => Err(fault),
@@ -500,6 +534,16 @@ impl StoreInner {
     }
 
     async fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError> {
+        // A read without bytes asks whether the object is there now.
+        let cached = if max_bytes > 0 { self.get_cached(name).await } else { None };
+        match cached {
+            Some(Ok(bytes)) if bytes.len() as u64 <= max_bytes => Ok(bytes),
+            Some(Err(error)) if error.kind != StoreErrorKind::TooLarge => Err(error),
+            _ => self.get_uncached(name, max_bytes).await,
+        }
+    }
+
+    async fn get_uncached(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError> {
         let failed = |error| self.error("reading", name, &error);
         let found = self.store.get(&object_path(name)).await.map_err(failed)?;
         self.record_response(name, &found);

@@ -1,11 +1,7 @@
 //! Lists a folder without the ranges of names that the caller does not need.
 
-use super::{ListedObject, Store, StoreError, object_path};
+use super::{ListedObject, PAGE_LEN, Store, StoreError, object_path};
 use futures_util::{StreamExt, TryStreamExt};
-
-/// Number of names in one response of S3 and Google Cloud Storage. Skipping costs a request, so it
-/// pays only where the next page would be requested anyway.
-const PAGE_LEN: usize = 1000;
 
 impl Store {
     /// The oldest object in `folder` that `is_wanted` selects, and its time by the store's clock.
@@ -24,7 +20,8 @@ impl Store {
     }
 
     /// Like [`Self::list_after`], but calls `skip` with the last name of each page. If it returns a
-    /// later name, the listing continues after that name.
+    /// later name, the listing continues after that name. Skipping costs a request, so it pays only
+    /// where the next page would be requested anyway.
     ///
     /// Nothing is skipped in a directory, or in a store that does not list in the order of the
     /// names, such as an S3 directory bucket.
@@ -34,6 +31,10 @@ impl Store {
         after: Option<&str>,
         mut skip: impl FnMut(&str) -> Option<String>,
     ) -> Result<Vec<ListedObject>, StoreError> {
+        if let Some(mut listed) = after.is_none().then(|| self.cached_listing(folder)).flatten() {
+            listed.sort_by(|a, b| a.name.cmp(&b.name));
+            return Ok(listed);
+        }
         let (prefix, store) = (object_path(folder), &self.inner.store);
         let start = |after: Option<&str>| match after.map(object_path) {
             None => store.list(Some(&prefix)).fuse(),
@@ -48,8 +49,7 @@ impl Store {
         let mut is_ordered = self.inner.root.is_none();
         while !rest.is_done() {
             let page = rest.by_ref().take(PAGE_LEN);
-            let page = page.inspect_ok(|object| self.inner.cold.record_listed(object));
-            let page = page.map_ok(|it| ListedObject { name: it.location.into(), bytes: it.size });
+            let page = page.map_ok(|object| self.inner.listed(object));
             let page: Result<Vec<_>, _> = self.runtime.block_on(page.try_collect());
             let page = page.map_err(|error| self.inner.listing_error(folder, &error))?;
             is_ordered &= listed.last().into_iter().chain(&page).is_sorted_by_key(|it| &it.name);
@@ -63,6 +63,7 @@ impl Store {
         // Folders that vanish with their mount would look as if they had been pruned.
         self.inner.check_root("listing", folder)?;
         listed.sort_by(|a, b| a.name.cmp(&b.name));
+        self.inner.cache.iter().for_each(|cache| cache.record_sizes(&listed));
         Ok(listed)
     }
 }

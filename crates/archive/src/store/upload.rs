@@ -66,6 +66,7 @@ impl Store {
     /// Atomically replaces an object. The old object remains readable until the new one is
     /// complete.
     pub(crate) fn replace(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
+        self.inner.record_change(name);
         let mut upload = self.upload(name);
         upload.write(bytes)?;
         upload.complete()

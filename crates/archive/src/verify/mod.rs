@@ -45,10 +45,16 @@ pub(crate) const FOLDERS: [&str; 5] =
 const POINT_FOLDERS: [&str; 2] = [names::TIMELINES, names::KEYS];
 
 /// The size of each object in these folders in bytes, by name.
-pub(crate) fn list_sizes(store: &Store, folders: &[&str]) -> Result<BTreeMap<String, u64>, Error> {
+pub(crate) fn list_sizes(
+    store: &Store,
+    folders: &[&'static str],
+) -> Result<BTreeMap<String, u64>, Error> {
     let mut sizes = BTreeMap::new();
-    for folder in folders {
-        sizes.extend(store.list(folder)?.into_iter().map(|found| (found.name, found.bytes)));
+    for folders in folders.chunk_by(|_, next| *next != names::TIMELINES) {
+        store.list_ahead(folders);
+        for folder in folders {
+            sizes.extend(store.list(folder)?.into_iter().map(|found| (found.name, found.bytes)));
+        }
     }
     Ok(sizes)
 }
@@ -123,7 +129,12 @@ impl<'a> Verification<'a> {
         let folders: &[_] = if request.only.is_none() { &FOLDERS } else { &POINT_FOLDERS };
         let listed = list_sizes(archive.store(), folders)?;
         let (level, observed, readings) = (request.level, Observations::default(), BTreeMap::new());
+        if request.only.is_none() && level > VerificationLevel::Listed {
+            archive.store().read_ahead(listed.keys().map(String::as_str));
+        }
         let listing = archive.list()?;
+        // The gaps in the change log are told from concurrent flushes by a second listing.
+        archive.store().list_ahead(&[names::TIMELINES, names::PRUNE, names::VERIFIED]);
         let inventory =
             archive.inventory(listing.bases.iter().map(|base| base.header.facts.timeline))?;
         let mut this = Self {
@@ -320,6 +331,19 @@ impl<'a> Verification<'a> {
     /// release.
     pub fn run(mut self, progress: VerifyProgress<'_>) -> Result<Verdict, Error> {
         let mut verdict = self.find_losses(progress)?;
+        if !self.is_partial {
+            // A range that a base backup needs has been reported with that backup.
+            let is_new = |log: &Finding| {
+                !verdict
+                    .findings
+                    .iter()
+                    .any(|it| it.kind == log.kind && it.revisions == log.revisions)
+            };
+            let deleted =
+                Vec::from_iter(self.archive.find_deleted_log()?.into_iter().filter(is_new));
+            verdict.findings.extend(deleted);
+            verdict.sort();
+        }
         if self.level >= VerificationLevel::Read {
             verdict.findings.extend(self.find_forks(progress)?);
             verdict.sort();
@@ -358,6 +382,9 @@ impl<'a> Verification<'a> {
             }
             self.check_required()?;
         }
+        // The remaining steps ask what has changed since the beginning.
+        self.archive.store().drop_listings();
+        self.archive.store().list_ahead(&[names::TIMELINES, names::PRUNE]);
         self.ignore_pruned()?;
         if !self.is_partial {
             self.report_tail_gaps();

@@ -6,6 +6,8 @@ use rekindle_config::is_same_location;
 use rekindle_ops::inspect::browse::objects::names_built_in_types;
 use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::error::Failure;
+use rekindle_ops::runtime::options::ReadKeyOptions;
+use rekindle_ops::source::choice::WantedPoint;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
@@ -44,31 +46,119 @@ impl Omission {
     }
 }
 
-/// Adds the configured archive where it is missing, and expands `@POINT` to `ARCHIVE@POINT`.
-pub(super) fn insert_archive(invocation: &mut Invocation) -> Result<(), Failure> {
+/// How a command uses a configuration with several archives.
+#[derive(Clone, Debug)]
+pub(crate) enum SeveralArchives {
+    /// It runs once in each.
+    Each,
+    /// It runs in one that has this restore point.
+    One(WantedPoint),
+}
+
+impl SeveralArchives {
+    fn of(invocation: &Invocation, omission: &Omission) -> Option<Self> {
+        let row = Row::of(&invocation.command);
+        let text = |value: &OsStr| value.to_string_lossy().into_owned();
+        let given = omission.points.first().map(|index| text(&invocation.positionals[*index]));
+        let given = given.and_then(|point| Some(point.strip_prefix('@')?.to_owned()));
+        let given = given
+            .or_else(|| invocation.value("to-revision").or(invocation.value("to-time")).map(text));
+        if row.has(Trait::RunsInEachArchive) && given.is_none() {
+            return Some(Self::Each);
+        }
+        if row.has(Trait::Writes) || row.has(Trait::NeedsArchiveNamed) {
+            return None;
+        }
+        let identities = invocation.flags().filter(|(name, _)| *name == "identity");
+        let identities = identities.filter_map(|(_, path)| Some(path?.into())).collect();
+        Some(Self::One(WantedPoint {
+            point: given.unwrap_or_else(|| "latest".to_owned()),
+            keys: ReadKeyOptions { identities, fingerprint: None },
+            is_restored: row.has(Trait::Restores) || row.has(Trait::ChangesCluster),
+        }))
+    }
+}
+
+/// Adds the configured archive where it is missing, and expands `@POINT` to `ARCHIVE@POINT`. Of several
+/// archives, it adds the `chosen` one. Without a choice it adds the first, and returns how to choose.
+pub(super) fn insert_archive(
+    invocation: &mut Invocation,
+    chosen: Option<&str>,
+) -> Result<Option<SeveralArchives>, Failure> {
     let omission = Omission::of(invocation);
     if omission.is_empty() || !invocation.has_flag("config") {
-        return Ok(());
+        return Ok(None);
     }
+    let archives = configured_archives(invocation)?;
     if omission.flag {
-        for archive in configured_archives(invocation)? {
-            invocation.push_flag("archive", archive.into());
-        }
-        return Ok(());
+        archives
+            .into_iter()
+            .for_each(|archive| invocation.push_flag("archive", archive.place.into()));
+        return Ok(None);
     }
-    let Some(archive) = only_archive(invocation)? else { return Ok(()) };
+    let mut several = None;
+    if archives.len() > 1 && chosen.is_none() {
+        several = Some(SeveralArchives::of(invocation, &omission).ok_or_else(|| {
+            let places = Vec::from_iter(archives.iter().map(|archive| &*archive.place));
+            Failure::usage(
+                "the configuration has more than one archive, and this command changes one",
+            )
+            .remedy(format!("add one of them as an argument: {}", places.join(", ")))
+        })?);
+    }
+    let Some(archive) = chosen.or(archives.first().map(|it| &*it.place)).map(OsString::from) else {
+        return Ok(None);
+    };
     for index in omission.points {
         let point = std::mem::replace(&mut invocation.positionals[index], archive.clone());
         invocation.positionals[index].push(point);
     }
     if let Some(index) = omission.argument {
         // The archive itself was given, so another argument is missing. clap names it.
-        if invocation.positionals.iter().any(|given| is_same_archive(given, &archive)) {
-            return Ok(());
+        let is_configured =
+            |given: &OsString| archives.iter().any(|it| is_same_archive(given, &it.place));
+        if invocation.positionals.iter().any(is_configured) {
+            return Ok(None);
         }
         invocation.positionals.insert(index, archive);
     }
-    Ok(())
+    Ok(several)
+}
+
+/// Replaces the name of a configured archive with its location: in `NAME@POINT`, and alone in the commands
+/// that manage an archive. An existing path takes precedence. `defaults` are this host's configurations.
+pub(super) fn expand_names(invocation: &mut Invocation, defaults: &[&str]) {
+    let row = Row::of(&invocation.command);
+    let sources = match row.archive {
+        None | Some(ArchiveArgument::Flag | ArchiveArgument::Second) => 0,
+        Some(_) if row.has(Trait::TakesNoPoint) => 0,
+        Some(ArchiveArgument::EitherOfTwo) => 2,
+        Some(_) => 1,
+    };
+    let is_alone = invocation.command.starts_with("archive ")
+        && (row.archive == Some(ArchiveArgument::Only) || invocation.positionals.len() > 1);
+    for index in 0..sources.min(invocation.positionals.len()) {
+        let text = invocation.positionals[index].to_string_lossy().into_owned();
+        let name = text.split('@').next().unwrap_or_default();
+        if !(is_alone || text.contains('@')) || name.is_empty() || is_source(text.as_ref()) {
+            continue;
+        }
+        let given = invocation.value("config").map(Path::new);
+        let paths =
+            given.map_or_else(|| Vec::from_iter(defaults.iter().map(Path::new)), |it| vec![it]);
+        let cluster = invocation.value("config-cluster").and_then(OsStr::to_str);
+        let found = paths.into_iter().find_map(|path| {
+            let config = configured::read(path).ok()?;
+            let archive = config.cluster(cluster)?.archives.iter().find(|it| it.name == name)?;
+            Some((path.to_owned(), archive.place.clone()))
+        });
+        let Some((path, place)) = found else { continue };
+        invocation.positionals[index] = text.replacen(name, &place, 1).into();
+        // The other commands find the configuration by the location.
+        if !invocation.has_flag("config") && !row.has(Trait::UsesDefaultConfig) {
+            invocation.push_flag("config", path.into());
+        }
+    }
 }
 
 /// The position of the archive argument, if it was left out.
@@ -99,9 +189,9 @@ fn missing_archive_position(row: Row, invocation: &Invocation) -> Option<usize> 
     }
 }
 
-fn is_same_archive(given: &OsStr, archive: &OsStr) -> bool {
+fn is_same_archive(given: &OsStr, archive: &str) -> bool {
     let given = given.to_string_lossy();
-    is_same_location(given.split('@').next().unwrap_or_default(), &archive.to_string_lossy())
+    is_same_location(given.split('@').next().unwrap_or_default(), archive)
 }
 
 fn is_point(argument: Option<&OsString>) -> bool {
@@ -118,20 +208,10 @@ fn is_source(argument: &OsStr) -> bool {
         || (text != "/" && (Path::new(argument).exists() || Path::new(before_point).exists()))
 }
 
-/// The selected cluster's archive. Fails if it has several: the choice is the user's.
-fn only_archive(invocation: &Invocation) -> Result<Option<OsString>, Failure> {
-    match &configured_archives(invocation)?[..] {
-        [] => Ok(None),
-        [archive] => Ok(Some(archive.into())),
-        several => Err(Failure::usage("the configuration has more than one archive")
-            .remedy(format!("add one of them as an argument: {}", several.join(", ")))),
-    }
-}
-
-fn configured_archives(invocation: &Invocation) -> Result<Vec<String>, Failure> {
+fn configured_archives(invocation: &Invocation) -> Result<Vec<rekindle_config::Archive>, Failure> {
     let path = Path::new(invocation.value("config").unwrap_or_default());
     let name = invocation.value("config-cluster").map(OsStr::to_string_lossy);
     let config = configured::read(path)?;
     let cluster = configured::select_cluster(&config, path, name.as_deref())?;
-    Ok(cluster.archives.iter().map(|archive| archive.place.clone()).collect())
+    Ok(cluster.archives.clone())
 }

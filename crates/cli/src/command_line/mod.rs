@@ -17,6 +17,7 @@ mod tokens;
 use crate::commands::Args;
 pub(crate) use access_flags::AccessFlags;
 use clap::{Command, CommandFactory, FromArgMatches};
+pub(crate) use configured_archive::SeveralArchives;
 pub(crate) use default_config::{host_configs, keep_in_advice};
 pub(crate) use foreign_advice::RejectedFlags;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
@@ -53,18 +54,30 @@ fn map_commands(parent: Command, path: &str, change: fn(Command, &str) -> Comman
 
 /// Parses the program name and its arguments. Also returns the flags that suggestions inherit.
 pub(crate) fn parse(arguments: Vec<OsString>) -> Result<(Args, AccessFlags), ParseError> {
-    parse_with(arguments, &host_configs())
+    parse_with(arguments, &host_configs(), None)
+}
+
+/// Like [`parse`], with the location of the configured archive that the command uses.
+pub(crate) fn parse_for(
+    arguments: Vec<OsString>,
+    archive: &str,
+) -> Result<(Args, AccessFlags), Failure> {
+    parse_with(arguments, &host_configs(), Some(archive)).map_err(|error| match error {
+        ParseError::Failure(failure) => failure,
+        ParseError::Clap(error) => Failure::usage(error.to_string()),
+    })
 }
 
 /// Like [`parse`], on a host with these default configurations.
 fn parse_with(
     mut arguments: Vec<OsString>,
     configs: &[&str],
+    archive: Option<&str>,
 ) -> Result<(Args, AccessFlags), ParseError> {
     let wants_all = short_help::take_all_flag(&mut arguments);
     let parser = |root: Command| ignored::add_to(root).disable_help_subcommand(false);
     let mut root = parser(definition());
-    let mut config_note = None;
+    let (mut config_note, mut several_archives) = (None, None);
     let mut key_precedence = KeyPrecedence::default();
     let arguments = match Invocation::scan(&root, &arguments) {
         Some(mut invocation) => {
@@ -74,10 +87,12 @@ fn parse_with(
             ignored::refuse_etcdctl_command(&invocation).map_err(ParseError::Failure)?;
             old_versions::refuse_in_writers(&invocation).map_err(ParseError::Failure)?;
             refuse_split_endpoints(&invocation).map_err(ParseError::Failure)?;
+            configured_archive::expand_names(&mut invocation, configs);
             config_note = default_config::insert(&mut invocation, configs, &env_var)
                 .map_err(ParseError::Failure)?;
             key_precedence = choose_key_precedence(&invocation, config_note.is_some());
-            configured_archive::insert_archive(&mut invocation).map_err(ParseError::Failure)?;
+            several_archives = configured_archive::insert_archive(&mut invocation, archive)
+                .map_err(ParseError::Failure)?;
             invocation.into_arguments()
         }
         None => arguments,
@@ -90,7 +105,10 @@ fn parse_with(
     })?;
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
     let access_flags = AccessFlags::new(&root, &matches);
-    Ok((Args { config_note, key_precedence, ..args.map_err(ParseError::Clap)? }, access_flags))
+    Ok((
+        Args { config_note, key_precedence, several_archives, ..args.map_err(ParseError::Clap)? },
+        access_flags,
+    ))
 }
 
 /// `is_discovered` tells whether the configuration, if there is one, was found without `--config`.

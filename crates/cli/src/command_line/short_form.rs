@@ -52,7 +52,8 @@ fn meaning(
     let words: Vec<_> = words.iter().map(|word| OsString::from(word.text())).collect();
     let mut invocation = Invocation::scan(root, &words).filter(Invocation::is_parsed)?;
     default_config::insert(&mut invocation, paths, env).ok()?;
-    configured_archive::insert_archive(&mut invocation).ok()?;
+    // A command that chooses its archive may choose another one.
+    configured_archive::insert_archive(&mut invocation, None).ok().filter(Option::is_none)?;
     let path = PathBuf::from(invocation.value("config")?);
     let config = configured::read(&path).ok()?;
     let cluster = config.cluster(invocation.value("config-cluster").and_then(|it| it.to_str()))?;

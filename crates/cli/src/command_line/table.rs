@@ -6,8 +6,9 @@ use ArchiveArgument::{
 };
 use Trait::{
     AcceptsAnyKey, ChangesCluster, ConnectsByConfig, ConnectsOnlyToLiveSource, IgnoresFingerprint,
-    IgnoresFormat, IgnoresIdentity, ReadsSecondLocation, ResemblesLiveQuery, RestoresOldVersions,
-    TakesNoPoint, TakesOnlyObjects, TestsBackup, UsesDefaultConfig, Writes,
+    IgnoresFormat, IgnoresIdentity, NeedsArchiveNamed, ReadsSecondLocation, ResemblesLiveQuery,
+    Restores, RestoresOldVersions, RunsInEachArchive, TakesNoPoint, TakesOnlyObjects, TestsBackup,
+    UsesDefaultConfig, Writes,
 };
 
 const BACK_UP: &str = "Back up";
@@ -34,13 +35,13 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("agent test-alert"),
     Row::listed("save", BACK_UP, "Save a snapshot to a file, a URL or an archive")
         .archive(Only)
-        .traits(&[Writes, TakesNoPoint, IgnoresIdentity]),
+        .traits(&[RunsInEachArchive, Writes, TakesNoPoint, IgnoresIdentity]),
     Row::listed("capture", BACK_UP, "Back up every revision continuously")
         .archive(Flag)
         .traits(&[Writes, IgnoresIdentity]),
     Row::listed("save-files", BACK_UP, "Back up this host's certificates and configuration")
         .archive(Only)
-        .traits(&[Writes, TakesNoPoint, IgnoresIdentity]),
+        .traits(&[RunsInEachArchive, Writes, TakesNoPoint, IgnoresIdentity]),
     Row::listed("operator", BACK_UP, "Run or control the Kubernetes operator")
         .traits(&[ConnectsByConfig]),
     Row::new("operator manifests"),
@@ -53,13 +54,17 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::listed("undo", RESTORE, "Undo a deletion in a running cluster")
         .archive(BeforeOptionalKey)
         .traits(&[UsesDefaultConfig, ChangesCluster, TakesOnlyObjects]),
-    Row::listed("restore", RESTORE, "Restore a backup into new data directories").archive(Only),
+    Row::listed("restore", RESTORE, "Restore a backup into new data directories")
+        .archive(Only)
+        .traits(&[Restores]),
     Row::listed("recover", RESTORE, "Recover a cluster that has lost members or data")
         .archive(IfBackupIsChosen)
         .traits(&[UsesDefaultConfig, ChangesCluster]),
     Row::listed("replace", RESTORE, "Replace a failed member or a lost host")
         .traits(&[UsesDefaultConfig, ChangesCluster]),
-    Row::listed("rebuild", RESTORE, "Rebuild a lost site on fresh hosts").archive(Only),
+    Row::listed("rebuild", RESTORE, "Rebuild a lost site on fresh hosts")
+        .archive(Only)
+        .traits(&[Restores]),
     Row::listed("salvage", RESTORE, "Recover what is readable from a corrupt database"),
     Row::listed("put-back", RESTORE, "Restore single objects or keys into a running cluster")
         .archive(BeforeOptionalKey)
@@ -75,9 +80,11 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::listed("status", INSPECT, "Check a snapshot, data directory or restore point")
         .archive(Only)
         .traits(&[UsesDefaultConfig, TestsBackup, ResemblesLiveQuery]),
-    Row::listed("drill", INSPECT, "Test a restore with a temporary etcd")
-        .archive(Only)
-        .traits(&[UsesDefaultConfig, TestsBackup]),
+    Row::listed("drill", INSPECT, "Test a restore with a temporary etcd").archive(Only).traits(&[
+        RunsInEachArchive,
+        UsesDefaultConfig,
+        TestsBackup,
+    ]),
     Row::listed("hashkv", INSPECT, "Compute the HashKV of a backup").archive(Only).traits(&[
         UsesDefaultConfig,
         TestsBackup,
@@ -102,14 +109,23 @@ pub(super) const COMMANDS: &[Row] = &[
         IgnoresIdentity,
         IgnoresFingerprint,
     ]),
-    Row::new("archive probe").archive(Only).traits(&[Writes, IgnoresIdentity, IgnoresFingerprint]),
-    Row::new("archive list").archive(Only).traits(&[UsesDefaultConfig]),
-    Row::new("archive verify").archive(Only).traits(&[UsesDefaultConfig, TestsBackup]),
+    Row::new("archive probe").archive(Only).traits(&[
+        RunsInEachArchive,
+        Writes,
+        IgnoresIdentity,
+        IgnoresFingerprint,
+    ]),
+    Row::new("archive list").archive(Only).traits(&[RunsInEachArchive, UsesDefaultConfig]),
+    Row::new("archive verify").archive(Only).traits(&[
+        RunsInEachArchive,
+        UsesDefaultConfig,
+        TestsBackup,
+    ]),
     Row::new("archive export").archive(BeforeDestination),
-    Row::new("archive stats").archive(Only).traits(&[UsesDefaultConfig]),
-    Row::new("archive copy").archive(BeforeDestination),
-    Row::new("archive repair").archive(Only).traits(&[ReadsSecondLocation]),
-    Row::new("archive undelete").archive(Only).traits(&[RestoresOldVersions]),
+    Row::new("archive stats").archive(Only).traits(&[RunsInEachArchive, UsesDefaultConfig]),
+    Row::new("archive copy").archive(BeforeDestination).traits(&[NeedsArchiveNamed]),
+    Row::new("archive repair").archive(Only).traits(&[NeedsArchiveNamed, ReadsSecondLocation]),
+    Row::new("archive undelete").archive(Only).traits(&[NeedsArchiveNamed, RestoresOldVersions]),
     Row::new("archive rekey").archive(Only).traits(&[Writes]),
     Row::new("archive prune").archive(Only).traits(&[Writes]),
     Row::new("archive remove-name").archive(BeforeKey).traits(&[
@@ -131,9 +147,14 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::listed("top", MONITOR, "Watch the status of an agent's clusters"),
     Row::listed("defragment", MONITOR, "Defragment the members that need it, one at a time"),
     Row::listed("snapshot", ETCDCTL, "snapshot save, snapshot status, snapshot restore"),
-    Row::new("snapshot save").archive(Only).traits(&[Writes, TakesNoPoint, IgnoresIdentity]),
+    Row::new("snapshot save").archive(Only).traits(&[
+        RunsInEachArchive,
+        Writes,
+        TakesNoPoint,
+        IgnoresIdentity,
+    ]),
     Row::new("snapshot status").archive(Only).traits(&[TestsBackup, ResemblesLiveQuery]),
-    Row::new("snapshot restore").archive(Only).traits(&[IgnoresFormat]),
+    Row::new("snapshot restore").archive(Only).traits(&[Restores, IgnoresFormat]),
     Row::listed("member", ETCDCTL, "member list"),
     Row::new("member list"),
     Row::listed("endpoint", ETCDCTL, "endpoint status, endpoint health, endpoint hashkv"),
@@ -204,6 +225,12 @@ pub(super) enum Trait {
     TestsBackup,
     /// It succeeds for any key, so its only argument is a backup. Otherwise it would hide a missing backup.
     AcceptsAnyKey,
+    /// With several archives and no restore point, it runs once in each.
+    RunsInEachArchive,
+    /// With several archives, the user must name one, as for a command that [`Writes`].
+    NeedsArchiveNamed,
+    /// It creates a data directory.
+    Restores,
     /// It may write to a running cluster.
     ChangesCluster,
     /// With `--endpoints`, its result could be mistaken for that of the running cluster.

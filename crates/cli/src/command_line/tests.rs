@@ -22,7 +22,7 @@ pub(crate) fn check_syntax(line: &str) -> Result<Args, String> {
     if let Some(index) = words.iter().position(|word| word == "--config") {
         words[index + 1] = config.path().into();
     }
-    parse_with(words, &[config.path().to_str().unwrap()]).map(|(args, _)| args).map_err(
+    parse_with(words, &[config.path().to_str().unwrap()], None).map(|(args, _)| args).map_err(
         |rejected| match rejected {
             ParseError::Clap(error) => error.to_string(),
             ParseError::Failure(failure) => failure.to_string(),

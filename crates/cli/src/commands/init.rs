@@ -13,6 +13,9 @@ use std::path::Path;
 /// Connects to etcd, tests the storage, and creates an encrypted archive with its private keys. Then writes the agent's
 /// configuration, takes and verifies the first backup, and prints how to start the agent. Passwords and storage credentials
 /// are copied to files with mode 0600. No file is overwritten, and the command can be run again after a failure.
+///
+/// On a host that is set up already, adds the location as a further archive, with the same keys and jobs. The previous
+/// configuration is kept beside the new one.
 #[derive(Debug, ClapArgs)]
 #[command(after_help = ENVIRONMENT_HELP)]
 pub(crate) struct SetupArgs {

@@ -88,6 +88,9 @@ pub(crate) struct Args {
     pub config_note: Option<String>,
     #[arg(skip)]
     pub key_precedence: KeyPrecedence,
+    /// Set if the command names none of several configured archives. It then has the first.
+    #[arg(skip)]
+    pub several_archives: Option<crate::command_line::SeveralArchives>,
     #[command(flatten)]
     pub log: crate::logging::LogArgs,
     #[command(subcommand)]

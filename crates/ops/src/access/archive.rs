@@ -71,6 +71,12 @@ pub fn open_configured(archive: &rekindle_config::Archive) -> Result<Archive, Fa
     Ok(Archive::open(store)?)
 }
 
+/// Like [`open_configured`], for a command that only reads. See [`Store::with_read_cache`].
+pub fn read_configured(archive: &rekindle_config::Archive) -> Result<Archive, Failure> {
+    let store = store::open_configured(&archive.store, &Location::parse(&archive.place)?)?;
+    Ok(Archive::open(store.with_read_cache())?)
+}
+
 /// Opens the archive at a path or URL. Returns `None` only after a definite "not found".
 pub fn try_open_archive(
     context: &Context,

@@ -132,6 +132,7 @@ impl ToArgs for StorageOptions {
             store_container: _,
             store_prefix: _,
             role: _,
+            has_read_cache: _,
         } = self;
         args.url("--endpoint-url", endpoint_url.as_deref())
             .optional("--region", region.as_ref())

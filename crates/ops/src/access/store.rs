@@ -154,7 +154,9 @@ impl StorageOptions {
         };
         let versions_before = self.versions_before.filter(|_| old_versions);
         let versions_before = versions_before.map(|time| Moment(time.as_millisecond()));
-        Ok(Store::open(location, &StoreOptions { old_versions, versions_before, ..options })?)
+        let store =
+            Store::open(location, &StoreOptions { old_versions, versions_before, ..options })?;
+        Ok(if self.has_read_cache { store.with_read_cache() } else { store })
     }
 
     /// The settings that flags and environment give for a location, without a configuration file.
@@ -227,6 +229,11 @@ impl StorageOptions {
     /// The same settings without those for new objects, for a location that is only read.
     pub(crate) fn read_only(self) -> Self {
         Self { object_lock: None, sse: None, sse_kms_key_id: None, storage_class: None, ..self }
+    }
+
+    /// The same settings for a command that reads an archive. See [`Store::with_read_cache`].
+    pub(crate) fn with_read_cache(&self) -> Self {
+        Self { has_read_cache: true, ..self.clone() }
     }
 
     /// The same settings without `--old-versions`, for a location that is written to.

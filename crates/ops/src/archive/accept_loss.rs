@@ -40,6 +40,13 @@ pub(super) fn run(context: &Context, options: &RepairOptions) -> Result<Outcome,
     let plan = context.with_progress("verifying", None, position, plan)?;
     let sources = find_sources(context, &archive, &plan, options);
     let mut report = LossReport { plan, sources, is_executed: false };
+    let deleted_log = archive.deleted_log()?;
+    for range in &deleted_log {
+        context.info(format!(
+            "The change log of revisions {} to {} in timeline {} is missing, and will be given up.",
+            range.first, range.last, range.timeline
+        ));
+    }
     if options.dry_run || report.plan.obstacle.is_some() {
         return Ok(Outcome::new(&report, ensure_complete(&archive, &report.plan)));
     }
@@ -47,7 +54,7 @@ pub(super) fn run(context: &Context, options: &RepairOptions) -> Result<Outcome,
         let keys = WriteKeyOptions { signing_key: options.signing_key.clone(), fingerprint: None };
         archive = with_signing_key(context, archive, &keys)?;
     }
-    if !report.plan.objects.is_empty() {
+    if !report.plan.objects.is_empty() || !deleted_log.is_empty() {
         context.show(&report.text());
         if !options.yes {
             context.confirm("The lost restore points will be given up.")?;
@@ -65,6 +72,8 @@ pub(super) fn run(context: &Context, options: &RepairOptions) -> Result<Outcome,
         return Ok(Outcome::new(&report, ensure_complete(&archive, &report.plan)));
     }
     report.is_executed = true;
+    // The corrupt segments that were given up are missing now too.
+    archive.release_log(&archive.deleted_log()?)?;
     super::repair::write_back_small_files(context, &archive)?;
     let status = verify_and_record(context, &archive, &report.plan);
     Ok(Outcome::new(&report, status))

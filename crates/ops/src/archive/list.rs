@@ -43,7 +43,7 @@ type VerificationResults = BTreeMap<String, VerificationRecord>;
 pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure> {
     let storage = &options.store;
     let location = storage.location(options.archive.as_deref())?;
-    let archive = open_archive_at(context, &location, storage)?;
+    let archive = open_archive_at(context, &location, &storage.with_read_cache())?;
     check_fingerprint(&archive, options.keys.fingerprint)?;
     let listing = archive.list()?;
     for error in &listing.unreadable {

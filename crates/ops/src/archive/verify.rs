@@ -80,17 +80,14 @@ pub fn run(context: &Context, options: &VerifyOptions) -> Result<Outcome, Failur
             archive.check_point(catalog.listing(), &resolved.entry, resolved.revision())?;
         verdict.add_consistency(report);
     }
+    let log = request.only.is_none().then(|| summarize_log(&Catalog::read(&archive)?));
     if !archive.store().is_read_only()
         && let Err(error) = save_result(&archive, &request, &verdict)
     {
         context.info(format!("note: cannot store the verification result in the archive: {error}"));
     }
 
-    let log = match request.only {
-        None => Some(summarize_log(&Catalog::read(&archive)?)?),
-        Some(_) => None,
-    };
-
+    let log = log.transpose()?;
     let status = ensure_intact(&verdict).map_err(|failure| {
         let delayed = verdict.findings.iter().find(|it| it.kind == FindingKind::Unavailable);
         match delayed.filter(|_| failure.code == Code::Transient) {

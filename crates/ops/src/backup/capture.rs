@@ -47,7 +47,7 @@ pub struct ArchiveConnector {
 pub struct OpenedArchives(Mutex<BTreeMap<ArchiveId, String>>);
 
 impl OpenedArchives {
-    fn register(&self, id: ArchiveId, location: &str) -> Result<(), Failure> {
+    pub(crate) fn register(&self, id: ArchiveId, location: &str) -> Result<(), Failure> {
         let mut known = self.0.lock();
         let first = known.entry(id).or_insert_with(|| location.to_owned());
         if first == location {

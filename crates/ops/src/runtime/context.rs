@@ -49,6 +49,8 @@ pub struct Context {
     peer_urls: Arc<[String]>,
     /// See [`Context::as_part_of`].
     part_of: PartOf,
+    /// Whether messages are dropped.
+    is_quiet: bool,
     /// The warnings so far, inside [`Context::collect_warnings`].
     warnings: Option<Arc<Mutex<Vec<Advice>>>>,
     /// The messages that were logged, if each is logged only once.
@@ -152,6 +154,7 @@ impl Context {
             evidence: Arc::default(),
             peer_urls: Arc::default(),
             part_of: PartOf::Nothing,
+            is_quiet: false,
             warnings: None,
             logged: None,
             shared_logged: None,
@@ -414,6 +417,18 @@ impl Context {
         Self { logged: Some(logged.unwrap_or_default()), ..self.clone() }
     }
 
+    /// A context that has opened nothing yet, for one of several attempts at a command.
+    #[must_use]
+    pub fn for_attempt(&self) -> Self {
+        let (archives, stores, sources) = Default::default();
+        Self { archives, stores, sources, ..self.clone() }
+    }
+
+    /// Like [`Self::for_attempt`], but logs nothing.
+    pub(crate) fn quiet(&self) -> Self {
+        Self { is_quiet: true, ..self.for_attempt() }
+    }
+
     /// A context for a command of several stages. What one stage has logged
     /// [without repeats](Context::without_repeats), the others do not repeat either.
     #[must_use]
@@ -425,7 +440,7 @@ impl Context {
         let add = |logged: &Arc<Mutex<BTreeSet<String>>>| {
             logged.lock().unwrap_or_else(PoisonError::into_inner).insert(line.to_owned())
         };
-        self.logged.as_ref().is_none_or(add)
+        !self.is_quiet && self.logged.as_ref().is_none_or(add)
     }
 
     /// Runs `work`, and also returns the warnings that it logged.

@@ -81,6 +81,9 @@ pub struct StorageOptions {
     /// In a workflow with two locations, the location that these settings apply to.
     #[arg(skip)]
     pub role: LocationRole,
+    /// Whether the store gets a cache, for a command that reads an archive.
+    #[arg(skip)]
+    pub has_read_cache: bool,
 }
 
 /// The staging directory for snapshots.

@@ -274,7 +274,7 @@ impl ArchivePoint {
         } else {
             keys
         };
-        let archive = &unlock(context, archive, keys)?;
+        let mut archive = unlock(context, archive, keys)?;
         if let Position::Time(requested) = selector.at
             && requested.0 > now().0.saturating_add(MAX_CLOCK_SKEW_MS)
         {
@@ -283,13 +283,14 @@ impl ArchivePoint {
             return Err(explain_time(selector, Failure::usage(message).remedy(remedy)));
         }
         loop {
-            let archive = archive.with_cached_listing()?;
-            let catalog = Catalog::read(&archive)?
+            let listed = archive.with_cached_listing()?;
+            let catalog = Catalog::read(&listed)?
                 .with_evidence(context.evidence())
                 .with_peer_urls(context.peer_urls());
             if let Some(found) = resolve_and_read(context, &catalog, selector)? {
                 return Self::check(context, &catalog, selector, found, policy);
             }
+            archive = listed.uncached();
         }
     }
 

@@ -38,6 +38,7 @@ mod archive;
 pub mod at_rest;
 mod auth;
 mod bundle;
+pub mod choice;
 pub mod completion;
 mod conflicts;
 mod corrupt;
@@ -346,7 +347,7 @@ impl Source {
         Self::from_archive(point.exact_argument().as_ref(), point.clone())
     }
 
-    fn from_archive(path: &Path, base: ArchivePoint) -> Self {
+    pub(crate) fn from_archive(path: &Path, base: ArchivePoint) -> Self {
         let bytes = SourceBytes::Memory(base.base.frame.clone());
         let (is_newest_wanted, omitted) =
             (base.selector.at == Position::Latest, base.omitted.clone());
@@ -411,7 +412,7 @@ impl Source {
     pub(crate) fn is_removed_from_archive(&self) -> bool {
         let SourceKind::Base(base) = &self.kind else { return false };
         let is_same = |other: &BaseEntry| other.name == base.entry.name;
-        let is_gone = base.archive.list().is_ok_and(|it| !it.bases.iter().any(is_same));
+        let is_gone = base.archive.uncached().list().is_ok_and(|it| !it.bases.iter().any(is_same));
         let lacks = |tail| base.archive.has_tail(tail).is_ok_and(|has| !has);
         is_gone || base.tail.as_ref().is_some_and(lacks)
     }

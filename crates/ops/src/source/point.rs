@@ -222,7 +222,7 @@ pub fn parse_source(
     if text == crate::runtime::ui::STANDARD_STREAM || split_entry(text).1.is_some() {
         return Ok(None);
     }
-    let is_url = text.contains("://");
+    let (is_url, store) = (text.contains("://"), &store.with_read_cache());
     // A file name may contain @. Bucket names and archive object names do not.
     if !(is_url && text.contains('@'))
         && let Some(archive) = try_open_archive_or_snapshot(context, text, store)?

@@ -12,14 +12,14 @@ use rekindle_archive::format::ObjectFacts;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster, Position, Selector};
 use rekindle_archive::{
-    Archive, BaseEntry, IDLE_HEARTBEAT_INTERVAL, Loss, RestoreNote, Store, VerificationLevel,
-    check_stored,
+    Archive, BaseEntry, Expiry, IDLE_HEARTBEAT_INTERVAL, Loss, RestoreNote, Store,
+    VerificationLevel, check_stored,
 };
 use rekindle_client::Client;
 use rekindle_config::Alarms;
 use rekindle_config::schedule::Schedule;
 use rekindle_etcd::{ClusterId, Revision};
-use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::archive::read_configured;
 use rekindle_ops::access::expiry;
 use rekindle_ops::access::key_files::{optional_identities, unlock};
 use rekindle_ops::access::spool::host_spools;
@@ -34,6 +34,7 @@ use rekindle_protocol::protection::{
     SCHEDULED_BACKUP_DELAY,
 };
 use std::collections::BTreeMap;
+use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -110,8 +111,12 @@ impl ArchiveReader {
             let (reader, client) = (self.clone(), client.map(Client::disconnected));
             let (place, archive) = (archive.place.clone(), archive.clone());
             std::thread::spawn(move || {
+                let expiry = matches!(reader.depth, Depth::Diagnosis(_)).then(|| {
+                    let archive = archive.clone();
+                    std::thread::spawn(move || expiry::find_configured(&archive))
+                });
                 let inspected = reader.inspect(&archive, client.as_ref(), on_open);
-                _ = on_end.send(reader.add_storage_facts(&archive, inspected));
+                _ = on_end.send(reader.add_storage_facts(&archive, inspected, expiry));
             });
             (place, opened, ended)
         };
@@ -185,13 +190,13 @@ impl ArchiveReader {
         &self,
         archive: &rekindle_config::Archive,
         inspected: Result<Inspected, Failure>,
+        expiry: Option<JoinHandle<Option<Expiry>>>,
     ) -> Inspected {
         let (mut facts, histories) =
             inspected.unwrap_or_else(|it| inaccessible(&archive.place, it));
         let has_answered = |it: &Failure| matches!(it.code, Code::NotFound | Code::BadData);
-        if matches!(self.depth, Depth::Diagnosis(_)) && facts.access_error.iter().all(has_answered)
-        {
-            facts.expiry = expiry::find_configured(archive).map(|it| it.describe(&archive.place));
+        if let Some(expiry) = expiry.filter(|_| facts.access_error.iter().all(has_answered)) {
+            facts.expiry = expiry.join().ok().flatten().map(|it| it.describe(&archive.place));
             facts.old_versions =
                 facts.newest.is_none().then(|| old_versions_note(&self.context, archive)).flatten();
         }
@@ -207,6 +212,7 @@ impl ArchiveReader {
         let calls = &self.context.calls()?;
         let (opened, mut facts) = self.open(archive)?;
         drop(on_open);
+        let opened = opened.with_cached_listing()?;
         let catalog = Catalog::read(&opened)?.with_evidence(self.context.evidence());
         let live = live_cluster(&self.observed, self.observed.at);
         if let Some(current) =
@@ -227,6 +233,7 @@ impl ArchiveReader {
                 self.measure_lag(&mut facts, &catalog, &current, loss.as_ref(), calls)?;
             }
         }
+        facts.opened = matches!(self.depth, Depth::Diagnosis(_)).then(|| opened.clone());
         facts.is_verification_due = archive.verify.is_some() && !facts.lacks_key;
         Ok((facts, Histories::of(&catalog)))
     }
@@ -235,7 +242,7 @@ impl ArchiveReader {
     fn open(&self, archive: &rekindle_config::Archive) -> Result<(Archive, ArchiveFacts), Failure> {
         let (location, revision) = (archive.place.clone(), self.observed.revision());
         let mut facts = ArchiveFacts { location, revision, ..ArchiveFacts::default() };
-        let opened = open_configured(archive)?;
+        let opened = read_configured(archive)?;
         let failure = match unlock(&self.context, opened.clone(), &self.keys) {
             Ok(unlocked) => return Ok((unlocked, facts)),
             Err(failure) => failure.message,
@@ -494,9 +501,7 @@ fn find_hash_mismatch(
     is_replaced: impl Fn(&ObjectFacts) -> bool,
 ) -> Result<Option<(String, String, i64)>, Failure> {
     let mut hashes = BTreeMap::new();
-    let mut witnesses = archive.witnesses()?;
-    let older = witnesses.len().saturating_sub(WITNESSES_READ_MAX);
-    for entry in witnesses.split_off(older) {
+    for entry in archive.last_witnesses(WITNESSES_READ_MAX)? {
         let facts = &entry.facts;
         if is_replaced(facts) {
             continue;

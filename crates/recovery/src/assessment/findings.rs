@@ -3,8 +3,8 @@
 use crate::health::{Finding, FindingKind, Severity, inconsistency_remedy};
 use crate::remedy::{Action, Remedy};
 use jiff::{SignedDuration, Timestamp};
-use rekindle_archive::Expiry;
 use rekindle_archive::points::HistoryEnd;
+use rekindle_archive::{Archive, Expiry};
 use rekindle_config::Cluster;
 use rekindle_etcd::ClusterId;
 use rekindle_ops::runtime::error::Failure;
@@ -17,6 +17,8 @@ use rekindle_protocol::protection::{Lag, Protection, Restorable};
 pub(crate) struct ArchiveFacts {
     /// The archive's location.
     pub location: String,
+    /// The archive with what was read of it, for the further checks of `doctor`.
+    pub opened: Option<Archive>,
     /// Why the archive is inaccessible, if it is.
     pub access_error: Option<Failure>,
     /// Why the archive cannot be decrypted on this host. Only its unencrypted metadata was then

@@ -6,7 +6,7 @@ use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, Identity};
 use rekindle_etcd::Revision;
-use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::archive::read_configured;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::time::{format_time, now};
@@ -78,7 +78,7 @@ impl RecordedHashes {
 
 /// Opens the archive, and unlocks it with the configured private keys if possible.
 fn open_unlocked(archive: &rekindle_config::Archive) -> Result<Archive, Failure> {
-    let opened = open_configured(archive)?;
+    let opened = read_configured(archive)?;
     let read =
         |path: &PathBuf| Identity::parse_file(&rekindle_os::fs::read_small_text(path).ok()?).ok();
     let identities: Vec<_> = archive.identities.iter().filter_map(read).flatten().collect();

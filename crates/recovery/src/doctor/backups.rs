@@ -7,7 +7,6 @@ use crate::remedy::Action;
 use rekindle_config::risks::{
     HostInfo, RiskKind, SetupRisk, at_rest_config, find_risks, other_recipients,
 };
-use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::runtime::context::Context;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -39,10 +38,9 @@ impl Examination {
                 .map(|metadata| metadata.dev())
         };
         let at_rest = at_rest_config();
-        let others = |archive: &_| {
-            other_recipients(archive, |keys| {
-                open_configured(archive).ok()?.with_identities(keys).ok()
-            })
+        let others = |archive: &rekindle_config::Archive| {
+            let facts = read.iter().find(|it| it.location == archive.place)?;
+            other_recipients(archive, |keys| facts.opened.clone()?.with_identities(keys).ok())
         };
         let host =
             HostInfo { at_rest: at_rest.as_deref(), other_recipients: &others, device_id: &device };

@@ -4,11 +4,12 @@ use super::Examination;
 use super::checks::check_host_files;
 use super::report::note;
 use crate::archived::Histories;
+use crate::assessment::ArchiveFacts;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, defer_to};
 use crate::remedy::{Action, Host};
 use rekindle_config::static_pod::current_manifest_path;
-use rekindle_ops::access::archive::open_configured;
-use rekindle_ops::backup::host_files::{check_configured, gap_advice, local_hostname};
+use rekindle_ops::access::archive::read_configured;
+use rekindle_ops::backup::host_files::{check_archive, gap_advice, local_hostname};
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::options::ReadKeyOptions;
 use rekindle_protocol::assessment::{Answer, Question};
@@ -33,7 +34,7 @@ impl Examination {
         }
         let saved = cluster.archives.iter().find_map(|archive| {
             let name = archive.host_files.as_ref()?.host.clone().unwrap_or_else(local_hostname);
-            let hosts = open_configured(archive).ok()?.newest_host_files().ok()?;
+            let hosts = read_configured(archive).ok()?.newest_host_files().ok()?;
             hosts.contains_key(&name).then_some((&archive.place, name, hosts.len()))
         });
         let Some((place, name, hosts)) = saved else { return };
@@ -58,7 +59,12 @@ impl Examination {
     }
 
     /// Adds a finding for each gap, and a note for each part that could not be checked.
-    pub(super) fn check_host_files(&mut self, context: &Context, keys: &ReadKeyOptions) {
+    pub(super) fn check_host_files(
+        &mut self,
+        context: &Context,
+        keys: &ReadKeyOptions,
+        read: &[ArchiveFacts],
+    ) {
         let archives = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);
         for archive in archives.filter(|archive| archive.host_files.is_some()) {
             let place = &archive.place;
@@ -68,7 +74,10 @@ impl Examination {
             }) {
                 continue;
             }
-            let reasons = match check_configured(context, archive, keys, None) {
+            let opened =
+                read.iter().find(|it| it.location == *place).and_then(|it| it.opened.clone());
+            let opened = opened.map_or_else(|| read_configured(archive), Ok);
+            let reasons = match opened.and_then(|it| check_archive(context, &it, keys, None)) {
                 Ok(check) => {
                     let advise = |gap: &_| gap_advice(context, place, gap);
                     self.findings.extend(check_host_files(&check, advise));

@@ -162,7 +162,7 @@ pub fn diagnose(
     if procedure.is_none() {
         findings.extend(other_hosts::check_other_hosts(context, options, &observed));
     }
-    examination.check_host_files(context, &options.keys);
+    examination.check_host_files(context, &options.keys, &compared.archives);
     examination.check_reset(context, &compared.histories, &observed);
     examination.check_rebuild(&observed);
     let findings = &mut examination.findings;

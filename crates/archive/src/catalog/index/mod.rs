@@ -93,6 +93,8 @@ impl<T> Iterator for IndexPrefetcher<'_, T> {
             return Some(ready);
         }
         if !self.archive.signers().is_empty() {
+            let coming = self.pending.as_slice().iter().take(PREFETCH_OBJECTS);
+            self.archive.store().read_ahead(coming.map(|(_, object)| object.name.as_str()));
             let (tag, object) = self.pending.next()?;
             return Some((tag, IndexedObject::read_full(self.archive, &object)));
         }

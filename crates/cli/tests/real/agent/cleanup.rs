@@ -5,7 +5,8 @@ use crate::agent::harness::{Guarding, Place};
 use crate::agent::protection::{alert, get, in_bucket, wait_until};
 use crate::harness::{DEADLINE, done, rekindle};
 use crate::save::cleanup::{delete, files_in};
-use rekindle_archive::{Location, Store, StoreOptions};
+use rekindle_archive::{Archive, Location, RecordedLog, Store, StoreOptions};
+use rekindle_protocol::exit::Code;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::S3Server;
 use rekindle_testkit::{Version, poll_again};
@@ -281,4 +282,62 @@ fn a_bucket_is_healed_and_its_old_versions_can_still_be_undeleted() {
     assert_eq!(done(get("3")), "one");
     assert_eq!(done(get("latest")), "healed");
     scene.agent.stop();
+}
+
+impl Scene {
+    /// Two base backups, of which the later one needs none of the change log between them. Returns its
+    /// segments once the agent has recorded them.
+    fn with_log_between_backups(&self) -> BTreeSet<PathBuf> {
+        self.put("two");
+        let mut log = self.files("sealed/timelines");
+        log.retain(|path| path.extension().is_some_and(|it| it == "seg"));
+        self.cluster.etcdctl(["del", "--prefix", ""]);
+        self.put("three");
+        let status = self.cluster.etcdctl_json(["get", "last"]);
+        self.cluster.etcdctl(["compact", "--physical", &status["header"]["revision"].to_string()]);
+        done(["save", "--full", "--config", self.config.to_str().unwrap()]);
+        // The agent lists the archive after each of its base backups.
+        self.take_backup();
+        let archive =
+            Archive::open(Store::directory(Path::new(&self.place.path("sealed"))).unwrap());
+        let (archive, deadline) = (archive.unwrap(), Instant::now() + DEADLINE);
+        while archive.verification_history().unwrap().log == RecordedLog::default() {
+            assert!(poll_again(deadline), "the change log is not recorded");
+        }
+        log
+    }
+}
+
+#[test]
+fn change_log_that_is_deleted_between_backups_is_a_loss_until_it_is_given_up() {
+    let scene = Scene::in_directory();
+    delete(&scene.with_log_between_backups());
+    scene.take_backup();
+    wait_until(&scene.address, |view| alert(view, "BackupLost").is_some());
+    let (archive, config) = (scene.place.path("sealed"), scene.config.to_str().unwrap());
+    let verify = || rekindle(["archive", "verify", "--config", config]).status().unwrap().code();
+    assert_eq!(verify(), Some(Code::BadData as i32));
+    done(["archive", "repair", &archive, "--accept-loss", "--yes", "--config", config]);
+    assert_eq!(verify(), Some(0));
+}
+
+#[test]
+fn change_log_that_a_prune_has_released_is_no_loss() {
+    let scene = Scene::in_directory();
+    let log = scene.with_log_between_backups();
+    let (archive, config) = (scene.place.path("sealed"), scene.config.to_str().unwrap());
+    done([
+        "archive",
+        "prune",
+        &archive,
+        "--keep-last=1",
+        "--pitr-window=0s",
+        "--yes",
+        "--config",
+        config,
+    ]);
+    // A later prune deletes what this one has marked, and then the mark.
+    delete(&log);
+    delete(&scene.files("sealed/prune"));
+    done(["archive", "verify", "--config", config]);
 }

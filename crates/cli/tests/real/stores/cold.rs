@@ -12,8 +12,9 @@ fn is_data(key: &str) -> bool {
 
 #[test]
 fn the_next_backup_is_restorable_and_nothing_is_given_up() {
-    let rules: [fn(&str) -> bool; 2] = [is_data, |key| is_data(key) || key.ends_with(".base")];
-    for (is_moved, save) in rules.into_iter().zip([&["save"][..], &["save", "--full"]]) {
+    let rules: [fn(&str) -> bool; 3] =
+        [is_data, |key| is_data(key) || key.ends_with(".base"), |key| !key.contains("/copies/")];
+    for (is_moved, save) in rules.into_iter().zip([&["save"][..], &["save", "--full"], &["save"]]) {
         let scene = Scene::start();
         scene.cluster.etcdctl(["put", "old", "value"]);
         scene.init("--yes");
@@ -54,7 +55,7 @@ fn the_agent_takes_a_full_backup_and_reports_no_loss() {
     let address = agent.address();
     done(scene.configured(&["agent", "backup-now", "--wait"]));
     wait_until(&address, |view| view["protection"]["protected"] == true);
-    scene.server.proxy().move_to_glacier(is_data);
+    scene.server.proxy().move_to_glacier(|key| is_data(key) || key.ends_with(".base"));
     agent.wait_for("taking a base backup now");
     agent.wait_for("saved base backup");
     let revision = scene.cluster.etcdctl_json(["put", "new", "value"])["header"]["revision"].take();

@@ -58,8 +58,12 @@ impl Scene {
         command
     }
 
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.scratch.path().join(name)
+    }
+
     fn config(&self) -> PathBuf {
-        self.scratch.path().join("config.yaml")
+        self.path("config.yaml")
     }
 
     pub fn init(&self, flag: &str) -> Printed {

@@ -27,7 +27,7 @@ pub use local_files::read_local;
 pub use local_member::is_local_address;
 pub use needs::{EtcdUnit, MemberIdentity};
 pub(crate) use read_back::summary;
-pub use read_back::{check_configured, gap_advice};
+pub use read_back::{check_archive, gap_advice};
 pub use restore::{RestoreFilesOptions, install_files, restore};
 pub use save::{SaveFilesOptions, save};
 pub use site::{

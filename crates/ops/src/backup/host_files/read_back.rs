@@ -6,7 +6,6 @@
 use super::check::{ClusterFacts, Contents, SavedHost, is_node_key, judge, keys_to_read};
 use super::needs::MemberIdentity;
 use crate::access::agent::AgentWriter;
-use crate::access::archive::open_configured;
 use crate::access::cluster;
 use crate::access::discovery::{IDENTIFY_TIMEOUT, cached_members};
 use crate::access::key_files::unlock;
@@ -47,15 +46,14 @@ const CHECK_CACHE: &str = "files-check";
 /// named `also` are checked even if the cluster does not depend on that host.
 ///
 /// # Errors
-/// The archive cannot be opened, listed or read.
-pub fn check_configured(
+/// The archive cannot be listed or read.
+pub fn check_archive(
     context: &Context,
-    settings: &rekindle_config::Archive,
+    archive: &Archive,
     keys: &ReadKeyOptions,
     also: Option<&str>,
 ) -> Result<HostFilesCheck, Failure> {
-    let archive = open_configured(settings)?;
-    let reader = Reader::new(context, &archive);
+    let reader = Reader::new(context, archive);
     reader.check(keys, &archive.newest_host_files()?, also).map(|(check, _)| check)
 }
 

@@ -36,20 +36,14 @@ clusters:
 {}  # A base backup a day, and more if the change log becomes slow to restore.
   capture: {{baseBackupSchedule: auto}}
   archives:
-  - url: {}
+  - {}
 ",
         quote_path(&paths.state),
         quote(settings.listen),
         quote(settings.name),
         indented(2, settings.etcd),
-        quote(&settings.archive.to_string()),
+        archive_location(settings.archive, storage, storage_env).trim_end().replace('\n', "\n    "),
     );
-    if !storage.is_empty() || !storage_env.is_empty() {
-        text += &format!("    storage:\n{}", indented(6, storage));
-    }
-    if !storage_env.is_empty() {
-        text += &format!("      env:\n{}", indented(8, storage_env));
-    }
     text += &format!("    identityFiles: [{}]\n", quote_path(&paths.identity()));
     text += "    # Daily: keep every revision for 7 days, and older base backups as listed.
     prune:
@@ -67,6 +61,22 @@ clusters:
     text + "# To receive alerts, add a webhook:
 # webhooks: [{url: 'https://alertmanager.example/api/v2/alerts', format: alertmanager}]
 "
+}
+
+/// The lines of an archive's `url` and `storage`, without indentation.
+pub(super) fn archive_location(
+    location: &Location,
+    storage: &YamlEntries,
+    env: &YamlEntries,
+) -> String {
+    let mut text = format!("url: {}\n", quote(&location.to_string()));
+    if !storage.is_empty() || !env.is_empty() {
+        text += &format!("storage:\n{}", indented(2, storage));
+    }
+    if !env.is_empty() {
+        text += &format!("  env:\n{}", indented(4, env));
+    }
+    text
 }
 
 fn indented(spaces: usize, entries: &YamlEntries) -> String {

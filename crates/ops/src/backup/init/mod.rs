@@ -2,7 +2,10 @@
 //!
 //! [`plan`] inspects etcd, the storage and this host without changing them, and [`execute`] carries the plan out. Nothing is
 //! overwritten, and every step accepts what an earlier run has left, so the command can be repeated after a failure.
+//! On a host that has a configuration, [`addition`] adds another archive to it.
 
+mod addition;
+mod config_edit;
 mod config_file;
 mod etcd;
 mod execute;
@@ -14,16 +17,21 @@ mod service;
 mod sharing;
 mod storage;
 mod systemd;
+mod unit;
 
+use crate::access::cluster::env_var;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::{ConnectOptions, StorageOptions};
 use crate::runtime::report::Output;
+use addition::Addition;
 use clap::Args;
+use paths::SetupPaths;
 use plan::SetupPlan;
-use rekindle_archive::Recipient;
+use rekindle_archive::{Location, Recipient};
 pub use service::{agent_inputs, prepare_service};
 use std::path::PathBuf;
+pub(crate) use unit::installed_unit;
 
 /// Default path of the configuration file.
 pub const DEFAULT_CONFIG_PATH: &str = "/etc/rekindle/config.yaml";
@@ -74,14 +82,34 @@ pub struct SetupOptions {
 
 /// Sets up backups and returns the result, or the plan of a dry run.
 pub fn run(context: &Context, options: &SetupOptions) -> Result<Output, Failure> {
-    let plan = SetupPlan::new(context, options)?;
+    let paths = SetupPaths::new(options, rustix::process::geteuid().is_root(), &env_var)?;
+    let location = match Location::parse(&options.store.location(options.archive.as_deref())?)? {
+        Location::Directory(path) => Location::Directory(paths::absolute(&path)?),
+        bucket => bucket,
+    };
+    paths.check(plan::directory_of(&location))?;
+    let show = |plan: &str| {
+        if options.plan_to_stderr {
+            context.show(plan);
+            return Ok(());
+        }
+        context.print(plan)
+    };
+    if let Some(addition) = Addition::plan(context, options, &paths, &location)? {
+        if !options.dry_run {
+            show(&addition.plan_text())?;
+            if !options.yes {
+                context.confirm("Add the archive as described?")?;
+            }
+            addition.execute(context, options)?;
+        }
+        return Ok(addition.output(!options.dry_run));
+    }
+    let plan = SetupPlan::new(context, options, paths, location)?;
     if options.dry_run {
         return Ok(report::output(&plan, None));
     }
-    match options.plan_to_stderr {
-        true => context.show(&report::plan_text(&plan)),
-        false => context.print(&report::plan_text(&plan))?,
-    }
+    show(&report::plan_text(&plan))?;
     if !options.yes && plan.changes_anything() {
         context.confirm("Set up backups as described?")?;
     }

@@ -2,12 +2,11 @@
 
 use super::config_file::{self, ConfigValues};
 use super::files::{PRIVATE_MODE, PUBLIC_MODE, PlannedFile, read_existing};
-use super::paths::{SetupPaths, absolute};
+use super::paths::SetupPaths;
 use super::sharing::warn_of_other_writers;
 use super::systemd::{self, InstalledService, ServiceAccess, ServiceSetup};
 use super::{SetupOptions, etcd, storage};
 use crate::access::agent::AgentWriter;
-use crate::access::cluster::env_var;
 use crate::access::expiry::check_new_location;
 use crate::access::host_pins::with_agent_remedy;
 use crate::access::key_files::read_identities;
@@ -60,15 +59,13 @@ pub(super) struct SetupPlan {
 }
 
 impl SetupPlan {
-    pub(super) fn new(context: &Context, options: &SetupOptions) -> Result<Self, Failure> {
+    pub(super) fn new(
+        context: &Context,
+        options: &SetupOptions,
+        paths: SetupPaths,
+        location: Location,
+    ) -> Result<Self, Failure> {
         let is_root = geteuid().is_root();
-        let paths = SetupPaths::new(options, is_root, &env_var)?;
-        let location = match Location::parse(&options.store.location(options.archive.as_deref())?)?
-        {
-            Location::Directory(path) => Location::Directory(absolute(&path)?),
-            bucket => bucket,
-        };
-        paths.check(directory_of(&location))?;
         let etcd = etcd::resolve(context, &options.connect, &paths)?;
         let cluster_description = check_etcd(&etcd.client)?;
         let (existing, store) = find_archive(context, &options.store, &location)?;
@@ -93,10 +90,8 @@ impl SetupPlan {
             host_files,
         })?;
         check_listen(&config, &config_file)?;
-        let program = std::env::current_exe();
         let mut plan = Self {
-            program: program
-                .map_err(|error| Failure::io("locating", Path::new("rekindle"), &error))?,
+            program: super::execute::program()?,
             cluster_description,
             existing,
             recipients: options.recipients.clone(),
@@ -338,7 +333,7 @@ fn check_listen(config: &Config, file: &PlannedFile) -> Result<(), Failure> {
 
 /// Opens the archive at a location. Returns `None` if the location is empty, and refuses one that has other content.
 /// Also returns the store, unless its directory does not exist yet.
-fn find_archive(
+pub(super) fn find_archive(
     context: &Context,
     options: &StorageOptions,
     location: &Location,

@@ -118,7 +118,7 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
         false if plan.verifies => "will verify the latest backup",
         false => "will keep the existing backups, which the agent verifies",
     };
-    let mut schedule = "continuous backup\nevery day: take a full (base) backup, check the \
+    let mut schedule = "continuous backup\nevery day: take a base backup, check the \
          backups, delete expired ones, test a restore"
         .to_owned();
     if plan.host_files {

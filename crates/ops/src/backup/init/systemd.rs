@@ -5,17 +5,17 @@
 
 use super::DEFAULT_CONFIG_PATH;
 use super::files::{PUBLIC_MODE, PlannedFile};
+use super::installed_unit;
 use super::paths::{SYSTEM_STATE_DIR, SetupPaths};
+use crate::runtime::error::Failure;
 use rekindle_os::command::ShellCommand;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-const UNIT: &str = include_str!("../../../../../dist/systemd/rekindle.service");
+pub(super) const UNIT: &str = include_str!("../../../../../dist/systemd/rekindle.service");
 /// The program that [`UNIT`] runs.
 const UNIT_PROGRAM: &str = "/usr/local/bin/rekindle";
-const UNIT_DIRECTORIES: [&str; 3] =
-    ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
 /// The parts of the service that are already installed.
 pub(super) struct InstalledService {
@@ -29,14 +29,8 @@ pub(super) struct InstalledService {
 impl InstalledService {
     pub(super) fn detect(program: &Path) -> Self {
         let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
-        let read =
-            |directory: &&str| fs::read_to_string(format!("{directory}/rekindle.service")).ok();
-        let started_by = |unit: String| {
-            let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart="));
-            command.and_then(|it| it.split(' ').next()).map_or(program.to_owned(), PathBuf::from)
-        };
         Self {
-            unit_program: UNIT_DIRECTORIES.iter().find_map(read).map(started_by),
+            unit_program: installed_unit().map(|unit| unit.program().unwrap_or(program.to_owned())),
             has_user: users.lines().any(|line| line.starts_with("rekindle:")),
             program: program.to_owned(),
         }
@@ -104,6 +98,20 @@ pub(super) fn plan_service(
     commands
         .extend(["systemctl daemon-reload", "systemctl enable --now rekindle"].map(str::to_owned));
     ServiceSetup { files, commands }
+}
+
+/// The drop-in with which the installed service reaches the further archive `name`, if it needs one.
+pub(super) fn plan_drop_in(
+    access: &ServiceAccess<'_>,
+    name: &str,
+) -> Result<Option<PlannedFile>, Failure> {
+    let unit = installed_unit().filter(|unit| unit.runs(&access.paths.config));
+    let Some(text) = unit.and_then(|unit| access.drop_in(&unit.program()?)) else {
+        return Ok(None);
+    };
+    let path = format!("/etc/systemd/system/rekindle.service.d/archive-{name}.conf");
+    let file = PlannedFile::new(path.into(), "systemd drop-in", PUBLIC_MODE, text.as_bytes());
+    file.keep_if_identical().map(Some)
 }
 
 impl ServiceAccess<'_> {

@@ -1,7 +1,8 @@
 //! Reports the gaps in the saved host files. They are warnings, because the agent works with them.
 
 use crate::access::agent::is_agent_job;
-use crate::backup::host_files::{check_configured, gap_advice, summary};
+use crate::access::archive::read_configured;
+use crate::backup::host_files::{check_archive, gap_advice, summary};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::ReadKeyOptions;
@@ -37,7 +38,8 @@ pub(super) fn start(context: &Context, path: &Path, cluster: &Cluster) -> Runnin
 }
 
 fn check(context: &Context, archive: &Archive, subject: &str) -> Result<HostFilesReport, Failure> {
-    let check = check_configured(context, archive, &ReadKeyOptions::default(), None)?;
+    let check =
+        check_archive(context, &read_configured(archive)?, &ReadKeyOptions::default(), None)?;
     let mut rows = Vec::new();
     for gap in &check.gaps {
         let advice = gap_advice(context, &archive.place, gap);

@@ -7,6 +7,7 @@ mod host;
 mod host_files;
 mod keys;
 
+mod sandbox;
 mod storage;
 
 pub use access::{UnusableFiles, find_unusable_files};
@@ -16,13 +17,16 @@ pub use storage::validate_destination;
 
 use crate::access::agent::AgentWriter;
 use crate::access::cluster;
+use crate::backup::capture::OpenedArchives;
 use crate::local_etcd::LocalEtcd;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text;
+use rekindle_archive::Location;
 use rekindle_config::{Cluster, Config, Snapshots};
 use rekindle_protocol::exit::Code;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
@@ -174,13 +178,22 @@ fn start_cluster_checks(
         check_etcd(&client).map(CheckSuccess::from)
     };
     let mut checks = vec![RunningCheck::start("etcd".to_owned(), etcd)];
+    // Only continuous backup refuses an archive beside its copy.
+    let opened = cluster.has_capture().then(Arc::<OpenedArchives>::default);
     for archive in cluster.archives.iter().cloned() {
+        let opened = opened.clone();
         let subject = format!("archive \"{}\"", archive.name);
         let writer = AgentWriter::new(path, config, cluster, &archive);
         let context = context.clone();
         let ledger = cluster.auto_recovery.as_ref().map(|settings| settings.archive.clone());
         checks.push(RunningCheck::start(subject, move || {
-            storage::check_archive(&context, &archive, &writer, ledger.as_deref())
+            storage::check_archive(
+                &context,
+                &archive,
+                &writer,
+                ledger.as_deref(),
+                opened.as_deref(),
+            )
         }));
     }
     let uses_archive_keys =
@@ -196,8 +209,11 @@ fn start_cluster_checks(
         for to in &job.to {
             let (subject, job, to) =
                 (format!("snapshots \"{}\"", job.name), job.clone(), to.clone());
-            let context = context.clone();
+            let (context, path) = (context.clone(), path.to_owned());
             checks.push(RunningCheck::start(subject, move || {
+                if let Location::Directory(folder) = Location::parse(storage::fixed_prefix(&to))? {
+                    sandbox::ensure_writable(&path, &folder)?;
+                }
                 storage::check_destination(&context, &job, &to)
             }));
         }

@@ -9,6 +9,7 @@ use crate::access::key_pin::KeyPin;
 use crate::access::snapshots::ArchiveRecipients;
 use crate::access::storage_check::{ensure_can_coordinate, ensure_writes_are_conditional};
 use crate::access::store;
+use crate::backup::capture::OpenedArchives;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::WriteKeyOptions;
@@ -104,14 +105,16 @@ pub(super) fn fixed_prefix(destination: &str) -> &str {
 }
 
 /// Checks an archive's keys and write access. `writer` has the fingerprints that this host has pinned.
-/// `ledger` names the archive that coordinates automatic recovery.
+/// `ledger` names the archive that coordinates automatic recovery. `opened` has the cluster's other archives.
 pub(super) fn check_archive(
     context: &Context,
     settings: &rekindle_config::Archive,
     writer: &AgentWriter,
     ledger: Option<&str>,
+    opened: Option<&OpenedArchives>,
 ) -> Result<CheckSuccess, Failure> {
     let archive = open_configured(settings)?;
+    opened.map_or(Ok(()), |opened| opened.register(archive.id(), &settings.place))?;
     let mut conflicts = encryption_conflicts(settings, &archive);
     if ledger == Some(settings.name.as_str()) {
         conflicts.extend(ensure_can_coordinate(archive.store()).err().map(|it| it.message));
@@ -125,7 +128,10 @@ pub(super) fn check_archive(
         WriteKeyOptions { signing_key: settings.signing_key.clone(), ..WriteKeyOptions::default() };
     let archive = with_signing_key(context, archive, &keys)?;
     match Location::parse(&settings.place)? {
-        Location::Directory(path) => drop(check_directory(&path)?),
+        Location::Directory(path) => {
+            check_directory(&path)?;
+            super::sandbox::ensure_writable(&writer.config, &path)?;
+        }
         Location::Bucket { .. } => {
             ensure_writes_are_conditional(archive.store())?;
             let create = |name: &str| archive.store().create(name, b"rekindle".to_vec());

@@ -66,9 +66,10 @@ impl ArchiveTarget {
         let reader = unlock(context, archive.clone(), &ReadKeyOptions::default())
             .unwrap_or_else(|_| archive.clone());
         Ok(Self {
-            archive,
+            // The listings so far are older than the snapshot.
+            archive: archive.uncached(),
             pin: pin.with_recipients(reader.recipients()),
-            reader,
+            reader: reader.uncached(),
             is_full: options.full,
             allows_history_loss: options.allow_history_loss,
             initial_log_ranges,

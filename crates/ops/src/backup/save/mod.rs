@@ -232,7 +232,9 @@ impl SaveTarget {
         }
         let is_url = pattern.contains("://");
         let text = if is_url { expand_date_patterns(&pattern, named_at)? } else { pattern.clone() };
-        if let Some(archive) = try_open_archive_or_snapshot(context, &text, &options.store)? {
+        if let Some(archive) =
+            try_open_archive_or_snapshot(context, &text, &options.store.with_read_cache())?
+        {
             if !recipients.is_empty() || (options.encryption.unencrypted && archive.is_encrypted())
             {
                 let message = format!(

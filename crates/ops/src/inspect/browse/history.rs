@@ -16,9 +16,10 @@ use crate::runtime::report::Format;
 use crate::runtime::text::{count, format_bytes, revision_range};
 use crate::runtime::time::format_time;
 use crate::source::ArchivePoint;
+use crate::source::point::point_text;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::{Moment, ObjectFacts};
-use rekindle_archive::points::Catalog;
+use rekindle_archive::points::{Catalog, Position, Selector};
 use rekindle_archive::{HistoryReader, LogRange, WriteTime};
 use rekindle_browse::{
     FieldChange, KeyFilter, KeyHistory, KeyVersion, StoredValue, VersionKind, printable,
@@ -395,6 +396,11 @@ impl HistoryReport {
 
     /// The source argument for this history's last restore point at or before `revision`.
     pub(crate) fn source_at(&self, revision: Revision) -> Option<String> {
+        Some(format!("{}@{}", self.location, point_text(&self.point_at(revision)?)))
+    }
+
+    /// This history's last restore point at or before `revision`.
+    pub(crate) fn point_at(&self, revision: Revision) -> Option<Selector> {
         let revision = match self.gap_at(revision) {
             Some(gap) => Revision::new(gap.first.get() - 1)?,
             None => revision,
@@ -405,7 +411,7 @@ impl HistoryReport {
         };
         let bases = || self.bases.iter().filter(reaches);
         let base = bases().rfind(|facts| facts.last <= revision).or_else(|| bases().next())?;
-        Some(format!("{}@{}:{revision}", self.location, base.timeline))
+        Some(Selector::in_timeline(base.timeline, Position::Revision(revision)))
     }
 
     /// Warns of doubts about the history. Fails with `missing`, the error for an empty result.

@@ -11,6 +11,7 @@ use crate::source::point::parse_source;
 use crate::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
 use clap::Args;
 use rekindle_archive::FoundRecord;
+use rekindle_archive::points::Selector;
 use rekindle_browse::KeyFilter;
 use rekindle_etcd::{Error, KeyValue, RecordKey, RecordsError, Revision, read_record};
 use std::os::unix::fs::FileTypeExt;
@@ -57,6 +58,19 @@ impl BrowseOptions {
         store: &StorageOptions,
     ) -> Result<BrowseSource, Failure> {
         self.open_with(context, &self.keys, source, store)
+    }
+
+    /// Opens another restore point in the archive of `point`, without listing it again.
+    pub(crate) fn open_beside(
+        &self,
+        context: &Context,
+        point: &ArchivePoint,
+        selector: &Selector,
+    ) -> Result<BrowseSource, Failure> {
+        let (archive, policy) = (point.archive.clone(), AuthPolicy::Unchecked);
+        let other = ArchivePoint::open(context, archive, &self.keys, selector, policy)?;
+        let source = Source::from_archive(Path::new(&other.exact_argument()), other);
+        Ok(BrowseSource::Stored(Box::new(source.with_read_ahead()), context.clone()))
     }
 
     /// Opens one of two sources. The private keys may be meant for the other source, so they are

@@ -24,7 +24,6 @@ use rekindle_k8s::{Decoder, ObjectKey, Resource};
 use rekindle_protocol::exit::Code;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::path::Path;
 
 /// The periods that are searched in turn if `--since` is not given, in milliseconds. The whole log follows.
 const RECENT_MS: i64 = 2 * REACH_MS;
@@ -115,11 +114,10 @@ impl<'a> Search<'a> {
         revision: Option<Revision>,
         mut visit: impl FnMut(RecordKey, &KeyValue<'_>),
     ) -> Result<Revision, Failure> {
-        let Some(point) = revision.and_then(|it| self.history.source_at(it)) else {
+        let Some(point) = revision.and_then(|it| self.history.point_at(it)) else {
             return Ok(Revision::default());
         };
-        let UndoOptions { access, store, .. } = self.options;
-        let source = access.open(self.context, Path::new(&point), store)?;
+        let source = self.options.access.open_beside(self.context, self.point, &point)?;
         ignore_early_stop(source.for_each_version(&mut |record, kv| {
             visit(record, kv);
             Ok(())

@@ -6,7 +6,7 @@ use crate::etcd_calls::{ClusterView, Write};
 use rekindle_archive::Archive;
 use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster, MemberEvidence};
 use rekindle_etcd::ClusterId;
-use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::archive::read_configured;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::runtime::context::Context;
 use rekindle_ops::runtime::error::Failure;
@@ -47,7 +47,7 @@ pub(super) fn read(
     };
     let mut reads = Vec::new();
     for archive in context.cluster().into_iter().flat_map(|cluster| cluster.archives.clone()) {
-        reads.push((archive.place.clone(), request.start(move || open_configured(&archive))));
+        reads.push((archive.place.clone(), request.start(move || read_configured(&archive))));
     }
     if let Some(SourceKind::Base(point)) = backup.and_then(|it| Some(&it.point.as_ref()?.kind)) {
         let (place, archive) = (point.archive.store().location(), point.archive.uncached());
