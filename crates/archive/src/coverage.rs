@@ -4,8 +4,8 @@
 
 use crate::format::TimelineId;
 use crate::history::Histories;
-use crate::plan::cover::{merge_ranges, subtract_ranges};
-use crate::read::log_tail::{BaseRevisions, LogRange};
+use crate::plan::cover::{LogRange, merge_ranges, subtract_ranges};
+use crate::read::log_tail::BaseRevisions;
 use crate::read::survey::Survey;
 use rekindle_etcd::Revision;
 use std::collections::BTreeSet;

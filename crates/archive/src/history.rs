@@ -8,7 +8,7 @@ use crate::catalog::{Archive, Listing};
 use crate::conflict::{Junction, TimelineChecker};
 use crate::error::Error;
 use crate::format::{ObjectFacts, TimelineId};
-use crate::read::log_tail::LogRange;
+use crate::plan::cover::LogRange;
 use rekindle_etcd::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -74,12 +74,13 @@ pub use log::{
 };
 pub use names::{Epoch, is_archive_folder, parse_base as base_revision, parse_files_time};
 pub use needs::BaseNeeds;
+pub use plan::cover::{LogRange, merge_ranges, subtract_ranges};
 pub use plan::entry::BaseEntry;
 pub use prune::{
     PrunePlan, PruneRequest, PruneSummary, RetentionPolicy, RetentionReason, plan_prune, store_time,
 };
 pub use read::auth::{UsersDrift, UsersSource};
-pub use read::log_tail::{BaseRevisions, LogAfterBase, LogRange, Tail};
+pub use read::log_tail::{BaseRevisions, LogAfterBase, Tail};
 pub use read::lookup::{FoundRecord, KeyVersions, WriteTime};
 pub use read::past_revision::TruncatedBase;
 pub use read::survey::{LogCursor, Survey};

@@ -136,7 +136,8 @@ impl Listing {
         let is_older = move |error: &Error| {
             let name = error.object().filter(|name| name.contains(&own));
             // A base backup in cold storage is intact, so at the same revision it has the same data.
-            let is_before = |last| last < base.revision() || last == base.revision() && error.is_cold();
+            let is_before =
+                |last| last < base.revision() || last == base.revision() && error.is_cold();
             name.and_then(names::parse_base).is_some_and(is_before)
         };
         self.unreadable.iter().filter(move |error| !is_older(error))

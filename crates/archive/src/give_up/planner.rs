@@ -11,12 +11,11 @@ use crate::format::header::{Header, MAX_HEADER_LEN, Moment};
 use crate::log::IDLE_HEARTBEAT_INTERVAL;
 use crate::names;
 use crate::plan::cover::{
-    SegmentEntry, contiguous_ranges, cover, cover_from, merge_ranges, subtract_ranges,
+    LogRange, SegmentEntry, contiguous_ranges, cover, cover_from, merge_ranges, subtract_ranges,
 };
 use crate::plan::entry::BaseEntry;
 use crate::plan::log_needs::{Range, restorable_revisions};
 use crate::plan::verdict::{Finding, FindingKind, ObjectState, Verdict, VerificationLevel};
-use crate::read::log_tail::LogRange;
 use crate::read::read_base;
 use crate::store::{ListedObject, StoreErrorKind};
 use crate::verify::{Verification, VerifyProgress, VerifyRequest};

@@ -1,9 +1,21 @@
 //! Selects the segments that cover a range of the change log.
 
+use crate::format::TimelineId;
 use crate::names::{self, Epoch, SegmentName};
 use rekindle_etcd::Revision;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// A contiguous range of revisions in a timeline's change log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogRange {
+    /// The timeline that the revisions belong to.
+    pub timeline: TimelineId,
+    /// The first revision of the range.
+    pub first: Revision,
+    /// The last revision of the range.
+    pub last: Revision,
+}
 
 /// A segment as described by its object name and size.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,7 +110,7 @@ pub(crate) fn contiguous_ranges(
 }
 
 /// Sorts ranges and joins those that overlap or are adjacent.
-pub(crate) fn merge_ranges(mut spans: Vec<(Revision, Revision)>) -> Vec<(Revision, Revision)> {
+pub fn merge_ranges(mut spans: Vec<(Revision, Revision)>) -> Vec<(Revision, Revision)> {
     spans.sort_unstable();
     let mut ranges: Vec<(Revision, Revision)> = Vec::new();
     for (first, end) in spans {
@@ -113,7 +125,7 @@ pub(crate) fn merge_ranges(mut spans: Vec<(Revision, Revision)>) -> Vec<(Revisio
 }
 
 /// The revisions in `ranges` that are not in `others`. Both inputs must be sorted.
-pub(crate) fn subtract_ranges(
+pub fn subtract_ranges(
     ranges: &[(Revision, Revision)],
     others: &[(Revision, Revision)],
 ) -> Vec<(Revision, Revision)> {

@@ -5,9 +5,9 @@ use crate::coverage::{RevisionCoverage, Span};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
-use crate::plan::cover::{merge_ranges, subtract_ranges};
+use crate::plan::cover::{LogRange, merge_ranges, subtract_ranges};
 use crate::plan::entry::BaseEntry;
-use crate::read::log_tail::{BaseRevisions, LogRange};
+use crate::read::log_tail::BaseRevisions;
 use std::collections::BTreeSet;
 
 impl Catalog<'_> {

@@ -14,7 +14,7 @@ use crate::format::segment::RevisionTime;
 use crate::format::{FormatError, ObjectKind, TimelineId};
 use crate::names::{self, Epoch};
 use crate::plan::cover::{
-    SegmentEntry, SegmentSlice, consistent_version, contiguous_ranges, cover, cover_from,
+    LogRange, SegmentEntry, SegmentSlice, consistent_version, contiguous_ranges, cover, cover_from,
     subtract_ranges, superseded,
 };
 use crate::plan::entry::BaseEntry;
@@ -43,17 +43,6 @@ impl BaseRevisions {
         let facts = &base.header.facts;
         Self { timeline: facts.timeline, compact: facts.compact, last: facts.last }
     }
-}
-
-/// A contiguous range of revisions in a timeline's change log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogRange {
-    /// The timeline that the revisions belong to.
-    pub timeline: TimelineId,
-    /// The first revision of the range.
-    pub first: Revision,
-    /// The last revision of the range.
-    pub last: Revision,
 }
 
 /// The revisions of the change log that a restore applies after a base backup.

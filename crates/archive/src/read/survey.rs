@@ -1,7 +1,7 @@
 //! Surveys an archive for periodic monitoring with few requests. A day's change log fills about 20
 //! pages of a listing, and object storage charges for each.
 
-use super::log_tail::{BaseRevisions, ErasedObjects, LogRange, last_current_time};
+use super::log_tail::{BaseRevisions, ErasedObjects, last_current_time};
 use crate::catalog::Archive;
 use crate::catalog::inventory::Inventory;
 use crate::catalog::loss::Loss;
@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
 use crate::names::{self, Epoch};
-use crate::plan::cover::{SegmentEntry, cover_from};
+use crate::plan::cover::{LogRange, SegmentEntry, cover_from};
 use crate::plan::entry::BaseEntry;
 use crate::store::ListedObject;
 use rekindle_etcd::Revision;

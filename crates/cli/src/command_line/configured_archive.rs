@@ -2,12 +2,13 @@
 
 use super::table::{ArchiveArgument, Row, Trait};
 use super::tokens::Invocation;
+use crate::several_archives::SeveralArchives;
 use rekindle_config::is_same_location;
 use rekindle_ops::inspect::browse::objects::names_built_in_types;
 use rekindle_ops::runtime::configured;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_ops::runtime::options::ReadKeyOptions;
-use rekindle_ops::source::choice::WantedPoint;
+use rekindle_ops::source::choice::{Purpose, WantedPoint};
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
@@ -46,15 +47,6 @@ impl Omission {
     }
 }
 
-/// How a command uses a configuration with several archives.
-#[derive(Clone, Debug)]
-pub(crate) enum SeveralArchives {
-    /// It runs once in each.
-    Each,
-    /// It runs in one that has this restore point.
-    One(WantedPoint),
-}
-
 impl SeveralArchives {
     fn of(invocation: &Invocation, omission: &Omission) -> Option<Self> {
         let row = Row::of(&invocation.command);
@@ -74,7 +66,12 @@ impl SeveralArchives {
         Some(Self::One(WantedPoint {
             point: given.unwrap_or_else(|| "latest".to_owned()),
             keys: ReadKeyOptions { identities, fingerprint: None },
-            is_restored: row.has(Trait::Restores) || row.has(Trait::ChangesCluster),
+            purpose: match row {
+                // `undo` itself makes sure that its archive has reached the cluster's revision.
+                _ if row.has(Trait::SearchesLog) => Purpose::Search,
+                _ if row.has(Trait::Restores) || row.has(Trait::ChangesCluster) => Purpose::Restore,
+                _ => Purpose::Read,
+            },
         }))
     }
 }

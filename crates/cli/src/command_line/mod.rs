@@ -17,7 +17,6 @@ mod tokens;
 use crate::commands::Args;
 pub(crate) use access_flags::AccessFlags;
 use clap::{Command, CommandFactory, FromArgMatches};
-pub(crate) use configured_archive::SeveralArchives;
 pub(crate) use default_config::{host_configs, keep_in_advice};
 pub(crate) use foreign_advice::RejectedFlags;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};

@@ -7,8 +7,8 @@ use ArchiveArgument::{
 use Trait::{
     AcceptsAnyKey, ChangesCluster, ConnectsByConfig, ConnectsOnlyToLiveSource, IgnoresFingerprint,
     IgnoresFormat, IgnoresIdentity, NeedsArchiveNamed, ReadsSecondLocation, ResemblesLiveQuery,
-    Restores, RestoresOldVersions, RunsInEachArchive, TakesNoPoint, TakesOnlyObjects, TestsBackup,
-    UsesDefaultConfig, Writes,
+    Restores, RestoresOldVersions, RunsInEachArchive, SearchesLog, TakesNoPoint, TakesOnlyObjects,
+    TestsBackup, UsesDefaultConfig, Writes,
 };
 
 const BACK_UP: &str = "Back up";
@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("operator restore-job"),
     Row::listed("undo", RESTORE, "Undo a deletion in a running cluster")
         .archive(BeforeOptionalKey)
-        .traits(&[UsesDefaultConfig, ChangesCluster, TakesOnlyObjects]),
+        .traits(&[UsesDefaultConfig, ChangesCluster, SearchesLog, TakesOnlyObjects]),
     Row::listed("restore", RESTORE, "Restore a backup into new data directories")
         .archive(Only)
         .traits(&[Restores]),
@@ -98,7 +98,7 @@ pub(super) const COMMANDS: &[Row] = &[
         .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource]),
     Row::listed("history", INSPECT, "Show the versions of a key, or all changes")
         .archive(BeforeOptionalKey)
-        .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource]),
+        .traits(&[UsesDefaultConfig, SearchesLog, ConnectsOnlyToLiveSource]),
     Row::listed("diff", INSPECT, "Compare two backups, or a backup and a cluster")
         .archive(EitherOfTwo)
         .traits(&[UsesDefaultConfig, ConnectsOnlyToLiveSource]),
@@ -229,6 +229,8 @@ pub(super) enum Trait {
     RunsInEachArchive,
     /// With several archives, the user must name one, as for a command that [`Writes`].
     NeedsArchiveNamed,
+    /// It searches the change log.
+    SearchesLog,
     /// It creates a data directory.
     Restores,
     /// It may write to a running cluster.

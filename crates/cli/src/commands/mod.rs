@@ -90,7 +90,7 @@ pub(crate) struct Args {
     pub key_precedence: KeyPrecedence,
     /// Set if the command names none of several configured archives. It then has the first.
     #[arg(skip)]
-    pub several_archives: Option<crate::command_line::SeveralArchives>,
+    pub several_archives: Option<crate::several_archives::SeveralArchives>,
     #[command(flatten)]
     pub log: crate::logging::LogArgs,
     #[command(subcommand)]

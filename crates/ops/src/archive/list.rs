@@ -189,9 +189,9 @@ pub(super) fn summarize_log(catalog: &Catalog<'_>) -> Result<LogSummary, Failure
         let history = history_of(timeline);
         let revisions = format_revisions(first, last);
         let reason = if first == last {
-            "it was not backed up, or was pruned"
+            "it was not backed up, or was removed"
         } else {
-            "they were not backed up, or were pruned"
+            "they were not backed up, or were removed"
         };
         rows.push((
             "gap",

@@ -5,14 +5,18 @@ use super::{ArchivePoint, AuthPolicy};
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::options::{ReadKeyOptions, StorageOptions};
-use rekindle_archive::points::Position;
-use rekindle_archive::{Archive, check_stored};
+use crate::runtime::text::revision_range;
+use rekindle_archive::points::{Catalog, Position};
+use rekindle_archive::{Archive, check_stored, merge_ranges, subtract_ranges};
+use rekindle_etcd::Revision;
 use rekindle_protocol::exit::Code;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 /// Time that the other archives get once one has the restore point, beyond what that one has needed.
 const GRACE_PERIOD: Duration = Duration::from_secs(8);
+/// The time by which one archive may be behind another while continuous backup writes to both.
+const LAG_MAX_MS: i64 = 60_000;
 
 /// The restore point that a command needs.
 #[derive(Clone, Debug)]
@@ -21,13 +25,40 @@ pub struct WantedPoint {
     pub point: String,
     /// The keys that decrypt the archives.
     pub keys: ReadKeyOptions,
-    /// Whether the command restores the data, so that missing the newest writes would lose them.
-    pub is_restored: bool,
+    /// What the command does with the point.
+    pub purpose: Purpose,
+}
+
+/// What a command does with a restore point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// It reads the data.
+    Read,
+    /// It restores the data, so that missing the newest writes would lose them.
+    Restore,
+    /// It searches the change log up to the point.
+    Search,
+}
+
+/// A restore point, and the revisions up to it that a search finds.
+struct Found {
+    point: ArchivePoint,
+    logged: Vec<(Revision, Revision)>,
+}
+
+impl Found {
+    /// The last range of revisions that `other` has and this archive lacks. A short lag does not count.
+    fn last_missing(&self, other: &Self) -> Option<(Revision, Revision)> {
+        let is_current = other.point.time().0.saturating_sub(self.point.time().0) <= LAG_MAX_MS;
+        let mut missing = subtract_ranges(&other.logged, &self.logged);
+        missing.retain(|(first, _)| !is_current || *first <= self.point.revision());
+        missing.pop()
+    }
 }
 
 /// What an archive has of a restore point.
 enum Answer {
-    Has(Box<ArchivePoint>),
+    Has(Box<Found>),
     /// The archive has answered, but does not give the point. The command reports why, if it is chosen.
     Lacks(Failure),
     /// The storage has not answered.
@@ -35,7 +66,7 @@ enum Answer {
 }
 
 /// The locations of the archives from which the command can be served, the best one first. The others
-/// stand in if that one turns out to be corrupt.
+/// stand in if that one turns out to be corrupt, or if a search finds nothing in it.
 ///
 /// # Errors
 /// The archives have different histories, or one that does not answer may have newer data to restore.
@@ -58,27 +89,42 @@ pub fn choose_archives(context: &Context, wanted: &WantedPoint) -> Result<Vec<St
         let choices = Vec::from_iter(found.iter().map(|(archive, _)| named(archive)));
         format!("name the archive in the command: {}", choices.join(" or "))
     };
-    // Of equal points, the first in the configuration is used.
-    let rank = |point: &ArchivePoint| {
-        let successors = found.iter().filter(|(_, other)| follows(other, point)).count();
-        (successors, std::cmp::Reverse(point.revision()))
+    let last_missing = |own: &Found| {
+        let same =
+            found.iter().filter(|(_, it)| it.point.entry.cluster() == own.point.entry.cluster());
+        let missing =
+            same.filter_map(|(archive, other)| Some((own.last_missing(other)?, *archive)));
+        missing.max_by_key(|((_, last), _)| *last)
+    };
+    // A search starts with the newest changes. Of equal points, the first in the configuration is used.
+    let rank = |own: &Found| {
+        let successors =
+            found.iter().filter(|(_, other)| follows(&other.point, &own.point)).count();
+        let missing = last_missing(own).map(|((_, last), _)| last);
+        (successors, missing, std::cmp::Reverse(own.point.revision()))
     };
     let mut ranked = Vec::from_iter(&found);
-    ranked.sort_by_key(|(_, point)| rank(point));
-    let Some((_, best)) = ranked.first().copied() else {
-        let first = lacking.iter().chain(&unknown).next();
-        return Ok(Vec::from_iter(first.map(|(archive, _)| archive.place.clone())));
+    ranked.sort_by_key(|(_, own)| rank(own));
+    let Some((chosen, own)) = ranked.first().copied() else {
+        // An archive that cannot be read may have the point, so its error comes last.
+        lacking.sort_by_key(|(_, failure)| failure.code != Code::NotFound);
+        lacking.append(&mut unknown);
+        let last = lacking.pop();
+        for (archive, failure) in &lacking {
+            context.warn(format!("archive {} is not used: {}", archive.name, failure.message));
+        }
+        return Ok(Vec::from_iter(last.map(|(archive, _)| archive.place.clone())));
     };
+    let (best, is_restored) = (&own.point, wanted.purpose == Purpose::Restore);
     for (_, other) in &ranked[1..] {
-        ensure_one_history(best, other).map_err(|failure| failure.remedy(name_one()))?;
+        ensure_one_history(best, &other.point).map_err(|failure| failure.remedy(name_one()))?;
     }
     let may_be_newer = match best.selector.at {
         Position::Latest => true,
         Position::Time(time) => best.time() < time && best.describe_later_changes().is_none(),
         Position::Revision(_) | Position::Base => false,
     };
-    if let Some((archive, failure)) = unknown.first().filter(|_| wanted.is_restored && may_be_newer)
-    {
+    if let Some((archive, failure)) = unknown.first().filter(|_| is_restored && may_be_newer) {
         let message = format!(
             "archive {} cannot be read, and may have newer data: {}",
             archive.name, failure.message
@@ -90,9 +136,18 @@ pub fn choose_archives(context: &Context, wanted: &WantedPoint) -> Result<Vec<St
     for (archive, failure) in lacking.iter().filter(is_unusable).chain(&unknown) {
         context.warn(format!("archive {} is not used: {}", archive.name, failure.message));
     }
-    ranked.retain(|(_, point)| {
+    if let Some(((first, last), other)) = last_missing(own) {
+        context.warn(format!(
+            "archive {} lacks {}. To search them, name {}@latest in the command",
+            chosen.name,
+            revision_range(first, last),
+            other.name
+        ));
+    }
+    ranked.retain(|(_, found)| {
+        let point = &found.point;
         point.entry.cluster() == best.entry.cluster()
-            && (!wanted.is_restored || point.revision() == best.revision())
+            && (!is_restored || point.revision() == best.revision())
     });
     Ok(ranked.into_iter().map(|(archive, _)| archive.place.clone()).collect())
 }
@@ -144,7 +199,15 @@ fn ask(context: &Context, place: &str, wanted: &WantedPoint) -> Answer {
         let keys = &wanted.keys;
         let point = ArchivePoint::open(context, archive, keys, &selector, AuthPolicy::Unchecked)?;
         check_stored(&point.archive, &point.entry, &point.base)?;
-        Ok(point)
+        let mut logged = Vec::new();
+        if wanted.purpose == Purpose::Search {
+            let ranges =
+                Catalog::read(&point.archive)?.continuous_ranges(point.entry.timeline())?;
+            let (ranges, end) = (ranges.into_iter(), point.revision());
+            let ranges = ranges.filter(|it| it.first <= end).map(|it| (it.first, it.last.min(end)));
+            logged = merge_ranges(ranges.chain([(end, end)]).collect());
+        }
+        Ok(Found { point, logged })
     };
     let source =
         parse_source(context, &format!("{place}@{}", wanted.point), &StorageOptions::default());

@@ -10,6 +10,7 @@ use rekindle_testkit::stores::{self, Bucket};
 use xtask::{etcd, tools};
 
 use super::archive_rows::Kept;
+use super::rows::line;
 
 /// A local MinIO process with one bucket.
 pub struct Minio {
@@ -36,6 +37,18 @@ impl Minio {
             files: self.drive.clone(),
             ..local
         }
+    }
+
+    /// The curl command that downloads the object at an `s3://` URL through `endpoint`.
+    pub fn download(&self, endpoint: &str, url: &str, file: &str) -> Vec<String> {
+        let value =
+            |name| self.bucket.variables.iter().find(|it| it.0 == name).map_or("", |it| &it.1);
+        let user = format!("{}:{}", value("AWS_ACCESS_KEY_ID"), value("AWS_SECRET_ACCESS_KEY"));
+        let object = url.replacen("s3:/", endpoint, 1);
+        let signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", &user];
+        let header = ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"];
+        let rest = ["--fail", "--silent", "--noproxy", "*", "--output", file, &object];
+        line("curl", &[&signed[..], &header, &rest].concat())
     }
 
     pub fn endpoint_url(&self) -> &str {

@@ -8,6 +8,7 @@ mod archives;
 mod cost;
 mod dashboard;
 mod data;
+mod distant;
 mod follow;
 mod full_size;
 mod gateway;
@@ -81,7 +82,7 @@ times. Comparisons with the targets go to standard error.
             names the checkout's commit, so build --rekindle and --programs from that commit.
 
 The parts are: commands, scaling, 'long log', 'long import', 'capture load', catch-up, 'write latency',
-'data loss', 'log size', 'busy week', 'many clusters', dashboard, 'full size', 'hash checks',
+'data loss', 'log size', 'busy week', 'distant storage', 'many clusters', dashboard, 'full size', 'hash checks',
 'S3 requests', 'capture memory', salvage, undo, 'archive size' and compression. The dashboard requires
 Debian's chromium and chromium-driver, and installs them if run as root.
 

@@ -3,7 +3,9 @@
 use anyhow::Result;
 
 use super::report::{self, Finding, Section};
-use super::{Bench, cost, dashboard, follow, full_size, hash_checks, importing, levels, long_log};
+use super::{
+    Bench, cost, dashboard, distant, follow, full_size, hash_checks, importing, levels, long_log,
+};
 use super::{many_clusters, minutes, requests, resident, salvage, undo, week};
 
 /// Receives the rows of a part as they are measured.
@@ -91,6 +93,12 @@ pub const PARTS: &[Part] = &[
         sections: &[week::SECTION],
         programs: &["kubernetes", "a_log"],
         run: |bench, found| bench.week(found),
+    },
+    Part {
+        name: distant::NAME,
+        sections: &[distant::SECTION],
+        programs: &["fill"],
+        run: |bench, found| bench.distant(found),
     },
     Part {
         name: "many clusters",

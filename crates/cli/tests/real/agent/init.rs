@@ -184,7 +184,8 @@ fn nothing_is_overwritten_and_every_step_can_be_repeated() {
 
     let first = host.expect(0, &mut init("archive/"));
     host.expect_unchanged(0, &mut init("./archive"));
-    host.expect_unchanged(4, &mut init("elsewhere"));
+    // This would add a second archive.
+    host.expect_unchanged(4, &mut unconfirmed("elsewhere"));
     fs::rename(host.path("archive"), host.path("unmounted")).unwrap();
     host.expect_unchanged(4, &mut init("archive"));
     fs::rename(host.path("unmounted"), host.path("archive")).unwrap();

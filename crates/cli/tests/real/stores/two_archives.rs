@@ -3,14 +3,15 @@
 use super::expiry::{ARCHIVE, Scene};
 use crate::agent::harness::Guarding;
 use crate::agent::protection::wait_until;
-use crate::harness::{done, exits, rekindle};
-use crate::save::cleanup::files_in;
+use crate::harness::{DEADLINE, done, exits, rekindle};
+use crate::save::cleanup::{delete, files_in};
 use rekindle_protocol::exit::Code;
-use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::{Version, poll_again};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 const RESTORE: [&str; 3] = ["--data-dir=restored", "--allow-live-peers", "--yes"];
 
@@ -30,6 +31,18 @@ fn with_two_archives() -> (Scene, String) {
     (scene, second)
 }
 
+/// Sets up a host with two archives in directories.
+fn set_up_directories(scene: &Scene) -> [String; 2] {
+    scene.cluster.etcdctl(["put", "/app/a", "one"]);
+    let [first, second] = ["one", "two"].map(|name| scene.path(name).display().to_string());
+    let mut init = add(scene, &first);
+    init.arg(super::command::endpoints_flag(&scene.cluster)).arg("--listen=127.0.0.1:0");
+    init.arg("--state-dir").arg(scene.path("state"));
+    done(init);
+    done(add(scene, &second));
+    [first, second]
+}
+
 fn restore(scene: &Scene, point: &str) -> Command {
     _ = fs::remove_dir_all(scene.path("restored"));
     scene.configured(&[&["restore", point][..], &RESTORE].concat())
@@ -43,7 +56,10 @@ fn init_keeps_the_configuration_and_the_keys() {
     scene.configure("# ticket 4711");
     let read = |name: &str| fs::read_to_string(scene.path(name)).unwrap();
     let (before, second) = (read("config.yaml"), scene.path("two").display().to_string());
+    let permissions = || fs::metadata(scene.path("config.yaml")).unwrap().permissions();
+    let readable = permissions();
     done(add(&scene, &second));
+    assert_eq!(permissions(), readable);
     let after = read("config.yaml");
     assert_eq!(read("config.yaml.before-second"), before);
     let mut lines = after.lines();
@@ -95,13 +111,7 @@ fn the_newest_archive_serves_unless_one_is_named() {
 #[test]
 fn the_other_archive_serves_if_one_is_corrupt() {
     let scene = Scene::start();
-    scene.cluster.etcdctl(["put", "/app/a", "one"]);
-    let [first, second] = ["one", "two"].map(|name| scene.path(name).display().to_string());
-    let mut init = add(&scene, &first);
-    init.arg(super::command::endpoints_flag(&scene.cluster)).arg("--listen=127.0.0.1:0");
-    init.arg("--state-dir").arg(scene.path("state"));
-    done(init);
-    done(add(&scene, &second));
+    let [first, _] = set_up_directories(&scene);
     for pack in
         files_in(Path::new(&first)).iter().filter(|it| it.extension() == Some("pack".as_ref()))
     {
@@ -125,6 +135,65 @@ fn an_archive_that_does_not_answer_blocks_only_a_restore_of_the_newest_point() {
     assert!(!scene.path("restored").exists());
     done(restore(&scene, "second@latest"));
     done(restore(&scene, "@2"));
+}
+
+#[test]
+fn a_point_that_a_missing_archive_may_have_is_not_reported_as_absent() {
+    let (scene, _) = with_two_archives();
+    scene.server.proxy().reject(|_| Some((403, "AccessDenied")));
+    let output = scene.configured(&["keys", "@99"]).output().unwrap();
+    assert!(![Some(0), Some(Code::NotFound as i32)].contains(&output.status.code()));
+}
+
+#[test]
+fn a_young_archive_hides_no_earlier_change() {
+    let scene = Scene::start();
+    scene.cluster.etcdctl(["put", "/app/a", "one"]);
+    scene.init("--yes");
+    let mut agent = Guarding::run(scene.configured(&["agent"]));
+    let address = agent.address();
+    scene.cluster.etcdctl(["del", "/app/a"]);
+    let revision =
+        scene.cluster.etcdctl_json(["put", "/other", "one"])["header"]["revision"].take();
+    wait_until(&address, |view| view["newest"]["revision"] == revision);
+    drop(agent);
+    scene.cluster.etcdctl(["compact", "--physical", &revision.to_string()]);
+    scene.cluster.etcdctl(["put", "/other", "two"]);
+    done(add(&scene, scene.path("two").to_str().unwrap()));
+    for words in [&["history", "/app/a"][..], &["undo", "--prefix", "/app/", "--dry-run"]] {
+        done(scene.configured(words));
+    }
+}
+
+#[test]
+fn undo_uses_the_archive_without_a_gap() {
+    let scene = Scene::start();
+    let [first, second] = set_up_directories(&scene);
+    let mut agent = Guarding::run(scene.configured(&["agent"]));
+    let address = agent.address();
+    let write = |words: &[&str]| {
+        let revision = scene.cluster.etcdctl_json(words)["header"]["revision"].take();
+        for archive in [&first, &second] {
+            let (point, deadline) = (format!("{archive}@{revision}"), Instant::now() + DEADLINE);
+            while !scene.configured(&["keys", &point]).output().unwrap().status.success() {
+                assert!(poll_again(deadline), "{point} is not archived");
+            }
+        }
+        revision.as_i64().unwrap()
+    };
+    wait_until(&address, |view| view["protection"]["protected"] == true);
+    write(&["del", "/app/a"]);
+    write(&["put", "/app/a", "two"]);
+    let deleted = write(&["del", "/app/a"]);
+    let last = write(&["put", "/other", "one"]);
+    drop(agent);
+    scene.cluster.etcdctl(["compact", "--physical", &last.to_string()]);
+    done(scene.configured(&["save", "--full"]));
+    let mut lost = files_in(Path::new(&first));
+    lost.retain(|path| path.to_string_lossy().contains(&format!("-{deleted:020}-{deleted:020}-")));
+    delete(&lost);
+    done(scene.configured(&["undo", "--prefix", "/app/", "--yes"]));
+    assert_eq!(scene.cluster.etcdctl(["get", "/app/a", "--print-value-only"]).trim(), "two");
 }
 
 #[test]

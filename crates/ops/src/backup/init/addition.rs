@@ -143,8 +143,8 @@ impl Addition {
             (
                 "outage",
                 "if one archive does not answer, the backups to the others go on\nautomatic recovery \
-                 then restores nothing, because that archive may have newer data\nundo and a restore \
-                 of @latest then need the name of an archive, as in NAME@latest"
+                 then restores nothing, because that archive may have newer data\na restore \
+                 of @latest then needs the name of an archive, as in NAME@latest"
                     .to_owned(),
             ),
         ];
@@ -174,7 +174,9 @@ impl Addition {
                 let path = self.config_path.canonicalize()?;
                 let old = path.metadata()?;
                 let (owner, mode) = (Owner::User(old.uid(), old.gid()), old.mode() & 0o777);
-                write_atomic_as(owner, &path, text.as_bytes(), mode, Durability::Synced)
+                write_atomic_as(owner, &path, text.as_bytes(), mode, Durability::Synced)?;
+                // The umask has made the file private, but the agent's user must read it.
+                std::fs::set_permissions(&path, old.permissions())
             };
             write().map_err(|error| Failure::io("writing", &self.config_path, &error))?;
         }

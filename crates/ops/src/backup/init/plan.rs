@@ -293,10 +293,22 @@ fn plan_config(settings: &ConfigValues<'_>) -> Result<(PlannedFile, Config), Fai
     let file = PlannedFile::new(path.clone(), "agent configuration", PUBLIC_MODE, text.as_bytes());
     let Some(found) = read_existing(path)? else { return Ok((file, config)) };
     let found = Config::parse(&String::from_utf8_lossy(&found)).ok();
+    let clusters =
+        Vec::from_iter(found.iter().flat_map(|it| &it.clusters).map(|it| it.name.clone()));
     if let Some(found) = found.filter(|found| has_same_settings(found, config, settings)) {
         return Ok((file.into_existing(), found));
     }
+    if let Err(invalid) = crate::runtime::configured::read(path) {
+        return Err(Failure::refused(invalid.message)
+            .remedy("correct the file, or pass another path with --write-config"));
+    }
     let path = path.display();
+    if clusters.len() > 1 {
+        let remedy =
+            format!("to add an archive to one, give --cluster-name: {}", clusters.join(", "));
+        return Err(Failure::refused(format!("configuration {path} has more than one cluster"))
+            .remedy(remedy));
+    }
     let check =
         ShellCommand::rekindle("agent").flag("--config", &path).args(["--check", "--strict"]);
     Err(Failure::refused(format!("configuration {path} already exists with different settings")).remedy(advice!("rename the file, or pass another path with --write-config. To keep the existing settings, \

@@ -109,7 +109,7 @@ pub(super) fn plan_drop_in(
     let Some(text) = unit.and_then(|unit| access.drop_in(&unit.program()?)) else {
         return Ok(None);
     };
-    let path = format!("/etc/systemd/system/rekindle.service.d/archive-{name}.conf");
+    let path = format!("/etc/systemd/system/rekindle.service.d/storage-{name}.conf");
     let file = PlannedFile::new(path.into(), "systemd drop-in", PUBLIC_MODE, text.as_bytes());
     file.keep_if_identical().map(Some)
 }

@@ -464,7 +464,7 @@ impl HistoryReport {
 
 pub(crate) fn format_gap(gap: &LogRange) -> String {
     format!(
-        "the archive lacks {} (never backed up, or pruned)",
+        "the archive lacks {} (never backed up, or removed)",
         revision_range(gap.first, gap.last)
     )
 }

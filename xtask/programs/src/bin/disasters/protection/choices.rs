@@ -10,6 +10,10 @@ pub struct Choices {
     pub deployment: Deployment,
     /// At most one fault of each part, in the order in which they are applied.
     pub faults: Vec<Fault>,
+    /// Whether `init` adds a second archive, in a shared directory.
+    pub has_second_archive: bool,
+    /// Whether the bucket answers with a delay from the start.
+    pub is_distant: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -148,7 +152,15 @@ impl Choices {
             has_service_user: true,
             has_auto_recovery: false,
         };
-        Self { deployment, faults }
+        // The oracle restores from the first archive, and the second would hide that it is lost.
+        let harms_first = |fault: &Fault| {
+            needs_bucket(fault) && *fault != Fault::StoreSlow
+                || matches!(fault, Fault::Objects(_) | Fault::LostForGood(_) | Fault::CleanedUp(_))
+        };
+        let has_second_archive =
+            !faults.iter().any(harms_first) && dice.one_in("second archive", 2);
+        let is_distant = !is_directory && dice.one_in("distant", 3);
+        Self { deployment, faults, has_second_archive, is_distant }
     }
 
     pub fn is_data_lost(&self) -> bool {
@@ -243,7 +255,13 @@ impl fmt::Display for Choices {
         let Deployment { version, has_tls, has_auth, backup, .. } = self.deployment;
         let tls = if has_tls { " Tls" } else { "" };
         let auth = if has_auth { " Auth" } else { "" };
-        write!(f, "{version}{tls}{auth} {backup:?} | faults={}", self.faults.len())?;
+        let distant = if self.is_distant { " Distant" } else { "" };
+        let second = if self.has_second_archive { " TwoArchives" } else { "" };
+        write!(
+            f,
+            "{version}{tls}{auth} {backup:?}{distant}{second} | faults={}",
+            self.faults.len()
+        )?;
         self.faults.iter().try_for_each(|fault| write!(f, " {fault:?}"))
     }
 }

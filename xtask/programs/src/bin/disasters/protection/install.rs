@@ -1,6 +1,6 @@
 //! Sets up the agents with `rekindle init`, as the manual describes, and shortens their intervals.
 
-use super::choices::HOSTS;
+use super::choices::{Choices, HOSTS};
 use super::receivers::{EXPECTED_WARNING, HEARTBEAT_INTERVAL, Receivers};
 use super::{MAX_LAG, VERIFY_INTERVAL};
 use crate::setup::IDENTITY;
@@ -11,17 +11,27 @@ use std::fs;
 use std::time::Duration;
 
 const RECOVERY_KEY: &str = "/etc/rekindle/recovery-key.txt";
+const SECOND_ARCHIVE: &str = "/var/backups/second";
 
 /// `variables` has the storage's endpoint and credentials. Returns the contents of the recovery
 /// key's file, which no host has any more.
-pub fn install(world: &World, variables: &[(String, String)], receivers: &Receivers) -> String {
+pub fn install(
+    world: &World,
+    choices: &Choices,
+    variables: &[(String, String)],
+    receivers: &Receivers,
+) -> String {
     let first = world.node(0);
-    run_init(world, first, variables);
+    run_init(world, first, &world.archive(), variables);
     let recovery_key = fs::read_to_string(first.path(RECOVERY_KEY)).unwrap();
     fs::remove_file(first.path(RECOVERY_KEY)).unwrap();
     for host in 1..HOSTS {
         world.node(host).write(IDENTITY, &fs::read_to_string(first.path(IDENTITY)).unwrap());
-        run_init(world, world.node(host), variables);
+        run_init(world, world.node(host), &world.archive(), variables);
+    }
+    if choices.has_second_archive {
+        first.run("chmod 755 /var/backups");
+        (0..HOSTS).for_each(|host| run_init(world, world.node(host), SECOND_ARCHIVE, &[]));
     }
     for host in 0..HOSTS {
         let node = world.node(host);
@@ -37,8 +47,8 @@ pub fn install(world: &World, variables: &[(String, String)], receivers: &Receiv
     recovery_key
 }
 
-fn run_init(world: &World, node: &Node, variables: &[(String, String)]) {
-    let mut init = node.shell(&format!("rekindle init {} --yes 2>&1", world.archive()));
+fn run_init(world: &World, node: &Node, archive: &str, variables: &[(String, String)]) {
+    let mut init = node.shell(&format!("rekindle init {archive} --yes 2>&1"));
     init.envs(variables.iter().cloned());
     if world.deployment.has_auth {
         init.envs([("ETCDCTL_USER", "root"), ("ETCDCTL_PASSWORD", PASSWORDS[0])]);
@@ -74,11 +84,12 @@ fn shorten_intervals(config: &mut Value) {
     let cluster = &mut config["clusters"][0];
     cluster["capture"]["flushInterval"] = json!("2s");
     cluster["healthCheck"]["interval"] = json!("8s");
-    let archive = &mut cluster["archives"][0];
-    assert!(archive["hostFiles"].is_object(), "init has not configured host files");
-    archive["verify"]["schedule"] = json!(format!("@every {}", seconds(VERIFY_INTERVAL)));
-    // These jobs queue behind `verify`, and the timeouts of their requests cannot be shortened.
-    for job in ["hostFiles", "drill", "prune"] {
-        archive[job]["schedule"] = json!("@every 2m");
+    for archive in cluster["archives"].as_array_mut().unwrap() {
+        assert!(archive["hostFiles"].is_object(), "init has not configured host files");
+        archive["verify"]["schedule"] = json!(format!("@every {}", seconds(VERIFY_INTERVAL)));
+        // These jobs queue behind `verify`, and the timeouts of their requests cannot be shortened.
+        for job in ["hostFiles", "drill", "prune"] {
+            archive[job]["schedule"] = json!("@every 2m");
+        }
     }
 }

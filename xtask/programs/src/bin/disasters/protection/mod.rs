@@ -135,9 +135,9 @@ fn with_clients<T>(world: &World, action: impl FnOnce() -> T) -> T {
 
 fn play(setup: &Setup<'_>, rekindle: &Path, choices: &Choices) -> Result<(), Violation> {
     let world = setup.world;
-    let mut storage = Storage::new(world);
+    let mut storage = Storage::new(world, choices.is_distant);
     let receivers = Receivers::start();
-    let recovery_key = install::install(world, &storage.variables(), &receivers);
+    let recovery_key = install::install(world, choices, &storage.variables(), &receivers);
     let oracle = Oracle::new(world, rekindle, &recovery_key, storage.variables());
     let mut observer = Observer::new(world, &oracle, &receivers);
     if choices.steps_clock() {

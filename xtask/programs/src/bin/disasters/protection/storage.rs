@@ -17,12 +17,16 @@ const ARCHIVE_FILE: &str = "etcd/archive.json";
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
 /// The time that a slow store adds to each request, like a bucket on another continent.
 const DELAY: Duration = Duration::from_millis(150);
+/// The time that a distant store adds to each request, like a bucket in another region.
+const DISTANCE: Duration = Duration::from_millis(50);
 
 /// MinIO behind a proxy, through which the hosts and the administrator reach it, or a directory
 /// that all of them have mounted.
 pub struct Storage<'a> {
     server: Option<&'a (Minio, Bucket)>,
     proxy: Option<S3Proxy>,
+    /// The delay of each request while the store has no fault.
+    latency: Duration,
     /// The test's own access to the objects, without the proxy.
     objects: Store,
     /// The names and the original contents of the damaged objects.
@@ -32,12 +36,13 @@ pub struct Storage<'a> {
 }
 
 impl<'a> Storage<'a> {
-    pub fn new(world: &'a World) -> Self {
+    pub fn new(world: &'a World, is_distant: bool) -> Self {
+        let latency = if is_distant { DISTANCE } else { Duration::ZERO };
         let server = world.store.as_ref();
         let objects =
             server.map_or_else(|| Store::directory(world.share.path()).unwrap(), Self::open);
         let mut storage =
-            Self { server, proxy: None, objects, copies: Vec::new(), old: Vec::new() };
+            Self { server, proxy: None, latency, objects, copies: Vec::new(), old: Vec::new() };
         if server.is_some() {
             storage.set_stopped(false);
         }
@@ -69,6 +74,7 @@ impl<'a> Storage<'a> {
     pub fn set_stopped(&mut self, is_stopped: bool) {
         let listen = SocketAddr::new(STORE_ADDRESS.parse().unwrap(), PORT);
         self.proxy = (!is_stopped).then(|| S3Proxy::start_at(listen, self.minio().address()));
+        self.proxy.iter().for_each(|proxy| proxy.delay(self.latency));
     }
 
     /// A hanging store accepts connections, and answers only after the repair.
@@ -81,7 +87,7 @@ impl<'a> Storage<'a> {
     }
 
     pub fn set_slow(&self, is_slow: bool) {
-        self.proxy.as_ref().unwrap().delay(if is_slow { DELAY } else { Duration::ZERO });
+        self.proxy.as_ref().unwrap().delay(if is_slow { DELAY } else { self.latency });
     }
 
     pub fn set_read_only(&self, is_read_only: bool) {
