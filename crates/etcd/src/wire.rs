@@ -141,6 +141,11 @@ impl<'a> Fields<'a> {
         Ok(*chunk)
     }
 
+    #[expect(
+        clippy::inline_always,
+        reason = "returning a field through memory costs more than parsing it"
+    )]
+    #[inline(always)]
     fn field(&mut self) -> Result<Field<'a>, WireFault> {
         let tag = self.varint()?;
         // Field numbers have 29 bits.
@@ -163,6 +168,11 @@ impl<'a> Fields<'a> {
 impl<'a> Iterator for Fields<'a> {
     type Item = Result<Field<'a>, WireFault>;
 
+    #[expect(
+        clippy::inline_always,
+        reason = "returning a field through memory costs more than parsing it"
+    )]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;

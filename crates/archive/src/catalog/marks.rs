@@ -70,8 +70,13 @@ pub(crate) fn age(now: Moment, at: Moment) -> i64 {
 
 /// Deletes an object. Returns the store's error if it refuses to delete this object.
 pub(crate) fn remove(archive: &Archive, name: &str) -> Result<Option<StoreError>, Error> {
+    refusal_of(archive.store().remove(name))
+}
+
+/// The store's error if it has refused a deletion. Fails for any other error.
+pub(crate) fn refusal_of(removed: Result<(), StoreError>) -> Result<Option<StoreError>, Error> {
     use StoreErrorKind as K;
-    match archive.store().remove(name) {
+    match removed {
         Err(error) if matches!(error.kind, K::Denied | K::Retained | K::Leased) => Ok(Some(error)),
         removed => Ok(removed.map(|()| None)?),
     }

@@ -21,7 +21,7 @@ mod state;
 mod successors;
 
 use crate::catalog::marks::{
-    DeletionMark, GRACE_PERIOD_MS, age, remove, remove_void_mark, write_mark,
+    DeletionMark, GRACE_PERIOD_MS, age, refusal_of, remove, remove_void_mark, write_mark,
 };
 use crate::catalog::point_names::NamedPoint;
 use crate::catalog::recorded_log::removed_ranges;
@@ -122,14 +122,16 @@ impl PruneSummary {
         list.push((name.to_owned(), refusal.cause.clone()));
     }
 
-    /// Deletes an object other than a base backup, and records the outcome.
-    fn collect(&mut self, archive: &Archive, found: &ListedObject) -> Result<(), Error> {
-        match remove(archive, &found.name)? {
-            None => {
-                self.collected += 1;
-                self.collected_bytes += found.bytes;
+    /// Deletes objects other than base backups, and records the outcome.
+    fn collect(&mut self, archive: &Archive, objects: &[&ListedObject]) -> Result<(), Error> {
+        for (found, removed) in objects.iter().zip(archive.store().remove_each(objects)) {
+            match refusal_of(removed)? {
+                None => {
+                    self.collected += 1;
+                    self.collected_bytes += found.bytes;
+                }
+                Some(refusal) => self.record_refusal(&found.name, &refusal),
             }
-            Some(refusal) => self.record_refusal(&found.name, &refusal),
         }
         Ok(())
     }
@@ -274,9 +276,7 @@ impl PrunePlan {
             probed => probed?,
         };
         let deleted = self.remove_bases(archive, store_now, is_full, &mut done)?;
-        for found in &self.files {
-            done.collect(archive, found)?;
-        }
+        done.collect(archive, &Vec::from_iter(&self.files))?;
         self.remove_copies(archive)?;
         for point in &self.expired_names {
             // A new backup may have taken the name since planning.

@@ -11,7 +11,7 @@ use crate::format::base::Part;
 use crate::format::header::{MAX_HEADER_LEN, Moment};
 use crate::format::{ObjectFacts, ObjectKind, TimelineId};
 use crate::names;
-use crate::plan::cover::{LogRange, SegmentEntry, cover_from, subtract_ranges};
+use crate::plan::cover::{LogRange, SegmentEntry, cover_from, subtract_ranges, superseding};
 use crate::plan::entry::BaseEntry;
 use crate::plan::log_needs::{Range, log_dependencies};
 use crate::plan::retain::{LogAnchors, RetentionContext, newest_first};
@@ -109,6 +109,8 @@ impl PruneState {
             |name: &str| marks.iter().any(|mark| mark.erased && mark.objects.contains(name));
         let logs = tails.values_mut().chain([&mut log]);
         logs.for_each(|names| names.retain(|name| !is_erased(name)));
+        let merged = inventory.timelines().flat_map(|it| superseding(inventory.log(it)));
+        archive.store().read_ahead(merged.map(|segment| segment.name.as_str()));
         let superseded = inventory.superseded(is_erased, |merged| is_intact(archive, merged))?;
         // Determine the retained log's dependencies among the segments that will remain.
         let lives = |it: &&ListedObject| !is_erased(&it.name) && !superseded.contains(&it.name);
@@ -227,9 +229,10 @@ impl PruneState {
             let (own, stores) = mark.marked_at;
             age(now, own).min(age(store_now, stores)).max(0) >= grace
         });
-        for found in self.data.iter().filter(|it| ripe.contains(&it.name)) {
-            done.collect(archive, found)?;
-        }
+        done.collect(
+            archive,
+            &Vec::from_iter(self.data.iter().filter(|it| ripe.contains(&it.name))),
+        )?;
         let is_erased = |name: &String| {
             self.marks.iter().any(|mark| mark.erased && mark.objects.contains(name))
         };

@@ -265,7 +265,7 @@ impl Archive {
             (piece, listed)
         });
         let mut shown = None;
-        for (piece, opened) in IndexPrefetcher::open(self, objects.collect()) {
+        for (piece, opened) in IndexPrefetcher::open_whole(self, objects.collect()) {
             let clip = (piece.from, piece.to);
             match opened.and_then(|opened| visit_piece(&opened, clip, &mut shown, &mut visit)) {
                 Ok(done) => done?,
@@ -367,8 +367,8 @@ fn collect_versions(
     let may_be_in =
         |entry: &BlockEntry| entry.first.revision <= to && query.may_be_in(&entry.filter);
     let mut hits = Vec::new();
-    for block in opened.run.blocks().filter(|(_, entry)| may_be_in(entry)) {
-        let mut records = opened.records(block)?;
+    for records in opened.read_blocks(opened.run.blocks().filter(|(_, entry)| may_be_in(entry))) {
+        let mut records = records?;
         while let Some(key) = records.advance() {
             if key.revision <= to && query.0.contains_key(etcd_key(opened, records.value())?) {
                 hits.push((key, records.value().to_vec()));

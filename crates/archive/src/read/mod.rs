@@ -29,7 +29,7 @@ use crate::format::{DIGEST_LEN, FormatError, LogDigest, ObjectKind, ValueDigeste
 use crate::names;
 use crate::plan::entry::BaseEntry;
 use crate::store::ListedObject;
-use crate::store::{PendingRequest, Store};
+use crate::store::{PendingRequest, ReadAhead};
 use bytes::Bytes;
 use fallback::{EpochScope, open_substitutes};
 use log_tail::{ErasedObjects, Tail, TailSlice};
@@ -37,7 +37,7 @@ use parking_lot::Mutex;
 use rekindle_bolt::Pair;
 use rekindle_etcd::restore::{Records, RecordsFault};
 use rekindle_etcd::{Backend, RecordKey, Revision};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -51,11 +51,6 @@ const THREADS: usize = 2;
 /// Below this many bytes, one opener thread and one decompression thread are used, because starting
 /// more would take longer than the work.
 const SINGLE_THREAD_BYTES: u64 = 1 << 20;
-/// The number of bytes that are requested from a bucket ahead of the openers. It hides 100 ms of latency
-/// at 300 MB/s.
-const READ_AHEAD_BYTES: u64 = 32 << 20;
-/// The maximum number of those requests.
-const READ_AHEAD_OBJECTS: usize = 32;
 /// The capacity, in blocks, of the queues before and after each decompression thread.
 const QUEUE_CAPACITY: usize = 1;
 
@@ -578,9 +573,17 @@ struct Dispatcher {
 impl Dispatcher {
     fn run(mut self, sources: Vec<ObjectSource>) {
         let (archive, mut index) = (self.archive.clone(), None);
-        let all = sources.into_iter().flat_map(|source| split_source(&archive, source, &mut index));
+        let mut all =
+            sources.into_iter().flat_map(|source| split_source(&archive, source, &mut index));
         let ahead = self.openers.len();
-        let all = read_ahead(archive.store(), all).map(Some);
+        let mut downloads = ReadAhead::default();
+        let next = || {
+            downloads.next(archive.store(), &mut all, |(source, index)| {
+                let read = || archive.store().spawn_read(&source.name, source.bytes);
+                (index.is_none().then(read), source.bytes)
+            })
+        };
+        let all = std::iter::from_fn(next).map(Some);
         for (number, coming) in all.chain(std::iter::repeat_with(|| None).take(ahead)).enumerate() {
             let Some((to_open, opened)) = self.openers.get(number % ahead) else { return };
             // Collect an opener's previous result before sending it the next object.
@@ -629,25 +632,6 @@ impl Dispatcher {
         self.next_worker = (self.next_worker + 1) % self.jobs.len();
         jobs.send(job).is_ok()
     }
-}
-
-/// Starts the downloads of `requests` before their turn, so that a distant storage keeps sending.
-fn read_ahead(
-    store: &Store,
-    mut requests: impl Iterator<Item = OpenRequest>,
-) -> impl Iterator<Item = StartedRequest> {
-    let mut started: VecDeque<StartedRequest> = VecDeque::new();
-    std::iter::from_fn(move || {
-        while started.len() < READ_AHEAD_OBJECTS
-            && started.iter().map(|((source, _), _)| source.bytes).sum::<u64>() < READ_AHEAD_BYTES
-            && let Some((source, index)) = requests.next()
-        {
-            let is_early = index.is_none() && !store.is_directory();
-            let pending = is_early.then(|| store.spawn_read(&source.name, source.bytes));
-            started.push_back(((source, index), pending));
-        }
-        started.pop_front()
-    })
 }
 
 /// Splits a large segment into slices, and leaves other sources whole. `index` caches the previous

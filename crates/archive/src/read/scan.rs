@@ -59,7 +59,7 @@ impl Archive {
         }
         segments.sort_by_key(|(span, _)| *span);
         let (mut logged, mut newest) = (Vec::new(), None);
-        for (span, opened) in IndexPrefetcher::open(self, segments) {
+        for (span, opened) in IndexPrefetcher::open_whole(self, segments) {
             let mut visit_new = |key: RecordKey, kv: &KeyValue<'_>, when: WriteTime| {
                 if newest < Some(key) && is_wanted(kv.key) {
                     newest = Some(key);
@@ -112,11 +112,9 @@ fn scan_object(
 ) -> Result<(), Error> {
     let meta = opened.segment_meta()?;
     let mut timed: Option<(Revision, WriteTime)> = None;
-    for block in opened.run.blocks() {
-        if !spans.iter().any(|span| block.1.overlaps(*span)) {
-            continue;
-        }
-        let mut records = opened.records(block)?;
+    let blocks = opened.run.blocks().filter(|(_, it)| spans.iter().any(|span| it.overlaps(*span)));
+    for records in opened.read_blocks(blocks) {
+        let mut records = records?;
         while let Some(key) = records.advance() {
             let kv = KeyValue::parse(records.value())
                 .map_err(|_| opened.corrupt(FormatError::Invalid { what: "a key version" }))?;

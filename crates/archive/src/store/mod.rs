@@ -27,6 +27,7 @@ mod open;
 mod prefix;
 mod probe;
 mod ranged;
+mod read_ahead;
 mod read_cache;
 mod reader;
 mod reload;
@@ -56,6 +57,7 @@ pub use object_settings::{ObjectSettings, ServerSideEncryption};
 pub use open::StoreOptions;
 pub use probe::{Probe, ProbeFinding, StorageMode, StoreCapability};
 pub use ranged::RangedObject;
+pub(crate) use read_ahead::ReadAhead;
 pub use reader::ObjectReader;
 pub use traffic::Traffic;
 pub use upload::Upload;
@@ -331,13 +333,19 @@ impl Store {
     /// # Errors
     /// [`StoreError`] if the request fails.
     pub fn remove(&self, name: &str) -> Result<(), StoreError> {
-        self.inner.record_change(name);
-        let path = object_path(name);
-        let removed = self.runtime.block_on(self.inner.store.delete(&path));
-        match removed.map_err(|error| self.inner.error("removing", name, &error)) {
-            Err(fault) if fault.kind == StoreErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        self.runtime.block_on(self.inner.remove(name))
+    }
+
+    /// Like [`Self::remove`] for several objects. The results are in the order of `objects`. A bucket gets
+    /// concurrent requests. It gets no further ones once the caller stops taking results.
+    pub(crate) fn remove_each<'a>(
+        &'a self,
+        objects: &'a [&'a ListedObject],
+    ) -> impl Iterator<Item = Result<(), StoreError>> {
+        let at_once = if self.is_directory() { 1 } else { MAX_CONCURRENT_REQUESTS };
+        let mut removals =
+            stream::iter(objects).map(|it| self.inner.remove(&it.name)).buffered(at_once);
+        std::iter::from_fn(move || self.runtime.block_on(removals.next()))
     }
 
     /// Like [`Self::remove`], but returns `false` if a retention policy or hold protects the object.
@@ -494,6 +502,15 @@ impl StoreInner {
     fn listed(&self, object: ObjectMeta) -> ListedObject {
         self.cold.record_listed(&object);
         ListedObject { name: object.location.into(), bytes: object.size }
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), StoreError> {
+        self.record_change(name);
+        let removed = self.store.delete(&object_path(name)).await;
+        match removed.map_err(|error| self.error("removing", name, &error)) {
+            Err(fault) if fault.kind == StoreErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 
     fn recycle(&self, mut bytes: Bytes) {

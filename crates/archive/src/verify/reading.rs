@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::format::base::{Base, Part};
 use crate::format::{FormatError, ObjectKind};
 use crate::read::object_matches_part;
-use crate::store::PendingRequest;
+use crate::store::{PendingRequest, ReadAhead};
 use crate::{keys, names};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -144,15 +144,19 @@ pub(crate) fn read_all(
     progress: VerifyProgress<'_>,
     on_intact: &(dyn Fn(&str, Bytes) -> Result<(), Error> + Sync),
 ) -> Result<Outcomes, Error> {
-    let next = Mutex::new(readings.iter());
+    let next = Mutex::new((ReadAhead::default(), readings.iter()));
     let has_large = readings.iter().any(|(_, reading)| is_large(reading.bytes));
     let most = if has_large { MAX_THREADS_LARGE } else { MAX_THREADS };
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(most);
     std::thread::scope(|scope| {
         let work = || -> Result<Outcomes, Error> {
             let take = || {
-                let next = next.lock().next();
-                next.map(|(name, reading)| (*name, *reading, reading.fetch(archive, name)))
+                let (downloads, rest) = &mut *next.lock();
+                let ((name, reading), download) =
+                    downloads.next(archive.store(), rest, |(name, it)| {
+                        ((!is_large(it.bytes)).then(|| it.fetch(archive, name)), it.bytes)
+                    })?;
+                Some((*name, *reading, download.unwrap_or_else(|| reading.fetch(archive, name))))
             };
             let mut outcomes = Vec::new();
             let mut coming = None;

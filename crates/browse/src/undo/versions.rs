@@ -1,11 +1,12 @@
 //! Chooses the keys that were deleted together, and the version of each from before the deletion.
 
 use super::deletions::Deletion;
-use super::facts::{KeyState, Link, VOLUMES, is_container};
+use super::facts::{KeyState, Link, ObjectFacts, VOLUMES, is_container};
 use crate::keyspace::Entry;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, is_transient};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 #[derive(Debug)]
 enum Version {
@@ -104,12 +105,17 @@ pub struct VersionLog<'a> {
     decoder: &'a Decoder,
     floor: Revision,
     keys: BTreeMap<Box<[u8]>, Versions>,
+    /// The versions that have been decoded. Most are needed several times.
+    decoded: RefCell<HashMap<VersionId, Option<ObjectFacts>>>,
 }
+
+/// A key and the revision of one of its versions.
+type VersionId = (Box<[u8]>, i64);
 
 impl<'a> VersionLog<'a> {
     /// A log for deletions that began at `floor` or later.
     pub fn new(decoder: &'a Decoder, floor: Revision) -> Self {
-        Self { decoder, floor, keys: BTreeMap::new() }
+        Self { decoder, floor, keys: BTreeMap::new(), decoded: RefCell::default() }
     }
 
     /// Adds a record.
@@ -145,10 +151,25 @@ impl<'a> VersionLog<'a> {
     pub fn newest(&self, is_wanted: impl Fn(&[u8]) -> bool) -> impl Iterator<Item = KeyState> {
         self.keys.iter().filter(move |(key, _)| is_wanted(key)).filter_map(|(key, versions)| {
             versions.0.values().rev().find_map(|version| match version {
-                Version::Present(entry) => Some(KeyState::new(self.decoder, key, entry.clone())),
+                Version::Present(entry) => Some(self.decode(key, entry.clone())),
                 _ => None,
             })
         })
+    }
+
+    fn decode(&self, key: &[u8], entry: Entry) -> KeyState {
+        let (id, mut decoded) = ((key.into(), entry.mod_revision), self.decoded.borrow_mut());
+        if let Some(facts) = decoded.get(&id) {
+            return KeyState {
+                name: self.decoder.key(key),
+                key: id.0,
+                entry,
+                facts: facts.clone(),
+            };
+        }
+        let state = KeyState::new(self.decoder, key, entry);
+        decoded.insert(id, state.facts.clone());
+        state
     }
 
     fn entry(&self, key: &[u8], before: Revision) -> Option<&Entry> {
@@ -156,7 +177,7 @@ impl<'a> VersionLog<'a> {
     }
 
     fn state(&self, key: &[u8], before: Revision) -> Option<KeyState> {
-        Some(KeyState::new(self.decoder, key, self.entry(key, before)?.clone()))
+        Some(self.decode(key, self.entry(key, before)?.clone()))
     }
 
     /// Returns the keys of `selected`, those that were deleted with them, and the deleted namespaces
@@ -235,7 +256,7 @@ impl<'a> VersionLog<'a> {
                 _ => None,
             }
         });
-        last.map(|entry| KeyState::new(self.decoder, &child.key, entry)).unwrap_or(child)
+        last.map(|entry| self.decode(&child.key, entry)).unwrap_or(child)
     }
 
     fn references(&self) -> References<'_> {
@@ -243,7 +264,7 @@ impl<'a> VersionLog<'a> {
         for (key, versions) in &self.keys {
             for version in versions.0.values() {
                 let Version::Present(entry) = version else { continue };
-                let state = KeyState::new(self.decoder, key, entry.clone());
+                let state = self.decode(key, entry.clone());
                 if state.name.as_ref().is_none_or(is_transient) {
                     break;
                 }

@@ -51,8 +51,9 @@ pub struct PruneOptions {
 
 /// Plans and executes a prune. The status is an error if the storage refused a deletion.
 pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure> {
-    let archive =
-        unlock(context, open_archive(context, &options.archive, &options.store)?, &options.keys)?;
+    let archive = open_archive(context, &options.archive, &options.store.with_read_cache())?;
+    // A prune depends on the order of its listings.
+    let archive = unlock(context, archive, &options.keys)?.uncached();
     set_private_umask();
     let (policy, bases_max) = (options.rules.policy().with_default_window(), options.max_removals);
     let keeps_log = policy.pitr_window.is_some();

@@ -33,7 +33,11 @@ pub struct StatsOptions {
 /// Measures the archive. The status is an error if an object is unreadable.
 pub fn run(context: &Context, options: &StatsOptions) -> Result<Outcome, Failure> {
     let stats = stats(
-        &unlock(context, open_archive(context, &options.archive, &options.store)?, &options.keys)?,
+        &unlock(
+            context,
+            open_archive(context, &options.archive, &options.store.with_read_cache())?,
+            &options.keys,
+        )?,
         now(),
     )?;
     let status = match stats.unreadable {

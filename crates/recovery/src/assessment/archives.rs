@@ -213,6 +213,11 @@ impl ArchiveReader {
         let (opened, mut facts) = self.open(archive)?;
         drop(on_open);
         let opened = opened.with_cached_listing()?;
+        if matches!(self.depth, Depth::Diagnosis(_)) {
+            // The member hashes are in the read cache by the time they are compared.
+            let opened = opened.clone();
+            std::thread::spawn(move || drop(opened.last_witnesses(WITNESSES_READ_MAX)));
+        }
         let catalog = Catalog::read(&opened)?.with_evidence(self.context.evidence());
         let live = live_cluster(&self.observed, self.observed.at);
         if let Some(current) =

@@ -6,9 +6,13 @@
 //!
 //! Invariant: all bytes are verified against a digest before they are returned.
 
+mod prefetch;
 mod ranged;
 
+pub(crate) use prefetch::IndexPrefetcher;
+
 use super::Archive;
+use super::cached_listing::{join, spawn};
 use super::object::{self, OpenedRun};
 use crate::error::Error;
 use crate::format::block::{self, BlockEntry};
@@ -28,8 +32,8 @@ const END_READ_BYTES: usize = 64 << 10;
 /// Additional bytes to read at both ends of an encrypted object: enough for the age header and one
 /// 64 KiB chunk.
 const ENCRYPTED_EXTRA_BYTES: usize = 68 << 10;
-/// Number of objects that are requested in one batch.
-const PREFETCH_OBJECTS: usize = 32;
+/// Number of blocks of one object that are requested from a bucket together.
+const CONCURRENT_BLOCKS: usize = 8;
 /// Maximum size, in bytes, of an object that is loaded into memory at once when most of it is
 /// needed.
 const MAX_FULL_READ_BYTES: u64 = 16 << 20;
@@ -68,42 +72,6 @@ enum Body {
     },
     /// The body is still in the store. The `usize` is the offset of the first block in the body.
     InStore(Arc<RangedBody>, usize),
-}
-
-/// An iterator that opens packs or segments in order, prefetching their indexes in batches.
-pub(crate) struct IndexPrefetcher<'a, T> {
-    archive: &'a Archive,
-    pending: std::vec::IntoIter<(T, ListedObject)>,
-    ready: std::vec::IntoIter<(T, Result<IndexedObject, Error>)>,
-}
-
-impl<'a, T> IndexPrefetcher<'a, T> {
-    /// Creates an iterator over `objects`. Each object has a tag, which is returned with its
-    /// result.
-    pub(crate) fn open(archive: &'a Archive, objects: Vec<(T, ListedObject)>) -> Self {
-        Self { archive, pending: objects.into_iter(), ready: Vec::new().into_iter() }
-    }
-}
-
-impl<T> Iterator for IndexPrefetcher<'_, T> {
-    type Item = (T, Result<IndexedObject, Error>);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if let Some(ready) = self.ready.next() {
-            return Some(ready);
-        }
-        if !self.archive.signers().is_empty() {
-            let coming = self.pending.as_slice().iter().take(PREFETCH_OBJECTS);
-            self.archive.store().read_ahead(coming.map(|(_, object)| object.name.as_str()));
-            let (tag, object) = self.pending.next()?;
-            return Some((tag, IndexedObject::read_full(self.archive, &object)));
-        }
-        let (tags, objects): (Vec<_>, Vec<_>) =
-            self.pending.by_ref().take(PREFETCH_OBJECTS).unzip();
-        let opened = IndexedObject::open_batch(self.archive, objects);
-        self.ready = tags.into_iter().zip(opened).collect::<Vec<_>>().into_iter();
-        self.ready.next()
-    }
 }
 
 fn kind_of(name: &str) -> ObjectKind {
@@ -148,6 +116,7 @@ impl IndexedObject {
     }
 
     fn open_batch(archive: &Archive, objects: Vec<ListedObject>) -> Vec<Result<Self, Error>> {
+        archive.store().read_ahead(objects.iter().map(|object| object.name.as_str()));
         let more = if archive.is_encrypted() { ENCRYPTED_EXTRA_BYTES } else { 0 };
         let (start, end) =
             ((MAX_HEADER_LEN + DIGEST_LEN + more) as u64, (END_READ_BYTES + more) as u64);
@@ -222,6 +191,31 @@ impl IndexedObject {
     ) -> Result<block::Records, Error> {
         let stored = self.read_verified(place, [(0..entry.stored_bytes, entry)])?;
         entry.open_unchecked(&stored).map_err(|error| self.corrupt(error))
+    }
+
+    /// Like [`Self::records`] for each of `blocks`, in order. A bucket is asked for several at once.
+    pub(crate) fn read_blocks<'a>(
+        &'a self,
+        mut blocks: impl Iterator<Item = (Range<usize>, &'a BlockEntry)>,
+    ) -> impl Iterator<Item = Result<block::Records, Error>> {
+        let is_near =
+            matches!(self.body, Body::Loaded { .. }) || self.archive.store().is_directory();
+        let read = |(place, entry): (Range<usize>, &'a BlockEntry)| {
+            Ok((entry, self.read_verified(place, [(0..entry.stored_bytes, entry)])?))
+        };
+        let next_batch = move || {
+            let first = blocks.next()?;
+            let others = blocks.by_ref().take(if is_near { 0 } else { CONCURRENT_BLOCKS - 1 });
+            Some(std::thread::scope(|scope| {
+                let others = Vec::from_iter(others.map(|block| spawn(scope, move || read(block))));
+                let others = others.into_iter().map(|thread| join(thread?));
+                Vec::from_iter([read(first)].into_iter().chain(others))
+            }))
+        };
+        std::iter::from_fn(next_batch).flatten().map(|read| {
+            let (entry, stored) = read?;
+            entry.open_unchecked(&stored).map_err(|error| self.corrupt(error))
+        })
     }
 
     /// Returns the verified bytes at `place` in the object's blocks. `blocks` lists the blocks in

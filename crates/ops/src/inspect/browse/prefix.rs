@@ -213,8 +213,18 @@ fn find_all(source: &BrowseSource) -> Result<Prefixes, Failure> {
             found.resource_start(page.last()?.0)
         }))?;
     }
+    // Parsing every key would take longer than reading it.
+    let mut known: Vec<String> = Vec::new();
     ignore_early_stop(source.for_each_version(&mut |_, kv| {
-        found.add(kv.key, kv.value);
+        match known.iter().position(|start| kv.key.starts_with(start.as_bytes())) {
+            Some(index) => known.swap(index / 2, index),
+            None => {
+                found.add(kv.key, kv.value);
+                known.extend(
+                    found.resource_start(kv.key).filter(|it| kv.key.starts_with(it.as_bytes())),
+                );
+            }
+        }
         Ok(())
     }))?;
     Ok(found)
