@@ -61,7 +61,8 @@ impl Archive {
         Self { cached: None, store: self.store.with_new_listings(), ..self.clone() }
     }
 
-    pub(crate) fn has_cached_listing(&self) -> bool {
+    /// Whether this handle comes from [`Self::with_cached_listing`].
+    pub fn has_cached_listing(&self) -> bool {
         self.cached.is_some()
     }
 

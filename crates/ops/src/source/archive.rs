@@ -269,6 +269,18 @@ impl ArchivePoint {
         selector: &Selector,
         policy: AuthPolicy,
     ) -> Result<Self, Failure> {
+        let archive = if archive.has_cached_listing() { archive.uncached() } else { archive };
+        Self::open_as_listed(context, archive, keys, selector, policy)
+    }
+
+    /// Like [`Self::open`], but uses the archive's cached listing, and so ignores later backups.
+    pub fn open_as_listed(
+        context: &Context,
+        archive: Archive,
+        keys: &ReadKeyOptions,
+        selector: &Selector,
+        policy: AuthPolicy,
+    ) -> Result<Self, Failure> {
         let keys = if archive.is_encrypted() {
             &with_default_identities(context, archive.store().location(), BackupKind::Archive, keys)
         } else {

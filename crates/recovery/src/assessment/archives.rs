@@ -355,9 +355,14 @@ impl ArchiveReader {
         }
         let latest = Selector::in_cluster(current.cluster, Position::Latest);
         // The point is only reported, not restored, so revoked access does not matter.
-        let point =
-            ArchivePoint::open(context, opened.clone(), &self.keys, &latest, AuthPolicy::Unchecked)
-                .and_then(|it| Ok(check_stored(&it.archive, &it.entry, &it.base).map(|()| it)?));
+        let point = ArchivePoint::open_as_listed(
+            context,
+            opened.clone(),
+            &self.keys,
+            &latest,
+            AuthPolicy::Unchecked,
+        )
+        .and_then(|it| Ok(check_stored(&it.archive, &it.entry, &it.base).map(|()| it)?));
         match point {
             // A recovery may have given up the last revisions of that cluster.
             Ok(point) if point.revision() > current.newest.0 => {}

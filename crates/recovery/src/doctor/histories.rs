@@ -20,9 +20,14 @@ impl Histories {
     pub(super) fn sample_keys(&self, context: &Context, keys: &ReadKeyOptions) -> KeySample {
         let read = |(archive, entry): &(Archive, BaseEntry)| {
             let latest = Selector::in_timeline(entry.timeline(), Position::Latest);
-            let ArchivePoint { archive, entry, base, tail, .. } =
-                &ArchivePoint::open(context, archive.clone(), keys, &latest, AuthPolicy::Unchecked)
-                    .ok()?;
+            let ArchivePoint { archive, entry, base, tail, .. } = &ArchivePoint::open_as_listed(
+                context,
+                archive.clone(),
+                keys,
+                &latest,
+                AuthPolicy::Unchecked,
+            )
+            .ok()?;
             let mut records = BaseRecords::with_tail(archive, entry, base, tail.as_ref()).ok()?;
             let mut sample = BTreeMap::new();
             while sample.len() < SAMPLE_KEYS_MAX

@@ -68,7 +68,7 @@ impl BrowseOptions {
         selector: &Selector,
     ) -> Result<BrowseSource, Failure> {
         let (archive, policy) = (point.archive.clone(), AuthPolicy::Unchecked);
-        let other = ArchivePoint::open(context, archive, &self.keys, selector, policy)?;
+        let other = ArchivePoint::open_as_listed(context, archive, &self.keys, selector, policy)?;
         let source = Source::from_archive(Path::new(&other.exact_argument()), other);
         Ok(BrowseSource::Stored(Box::new(source.with_read_ahead()), context.clone()))
     }
