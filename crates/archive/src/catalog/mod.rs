@@ -135,10 +135,7 @@ impl Listing {
         let own = format!("{}/", names::bases(base.header.facts.timeline));
         let is_older = move |error: &Error| {
             let name = error.object().filter(|name| name.contains(&own));
-            // A base backup in cold storage is intact, so at the same revision it has the same data.
-            let is_before =
-                |last| last < base.revision() || last == base.revision() && error.is_cold();
-            name.and_then(names::parse_base).is_some_and(is_before)
+            name.and_then(names::parse_base).is_some_and(|last| last < base.header.facts.last)
         };
         self.unreadable.iter().filter(move |error| !is_older(error))
     }
@@ -590,6 +587,15 @@ impl Archive {
     /// The names and sizes of all base backups. No object is read.
     pub fn list_base_objects(&self) -> Result<Vec<ListedObject>, Error> {
         self.list_bases_in(names::TIMELINES)
+    }
+
+    /// Whether `error` is that of a base backup in cold storage which was stored no later than `base`.
+    /// Its header cannot be read, so the storage's clock decides.
+    pub(crate) fn is_cold_before(&self, error: &Error, base: &BaseEntry) -> bool {
+        let object = error.object().filter(|_| error.is_cold());
+        let name = object.and_then(|full| full.get(full.rfind(names::TIMELINES)?..));
+        let stored = |name: &str| self.store.modified(name).ok();
+        name.and_then(stored).is_some_and(|cold| Some(cold) <= stored(&base.name))
     }
 
     fn list_bases_in(&self, folder: &str) -> Result<Vec<ListedObject>, Error> {

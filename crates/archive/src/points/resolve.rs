@@ -608,7 +608,9 @@ impl<'a> Resolver<'a> {
         let listing = self.listing;
         let unreadable: Vec<_> = match selector.at {
             Position::Revision(revision) => listing.unreadable_at(revision).collect(),
-            _ => listing.unreadable_not_older_than(newest).collect(),
+            _ => (listing.unreadable_not_older_than(newest))
+                .filter(|error| !self.catalog.archive().is_cold_before(error, newest))
+                .collect(),
         };
         if let Some(error) = unreadable.first() {
             return Err(Miss::Unavailable(Reason::Unreadable {

@@ -99,19 +99,36 @@ has /app/a one
 #[test]
 fn getting_started_guide_works() {
     let words = [
+        ("/mnt/backup/etcd   # on every host", "$PWD/second"),
         ("/backup", "$PWD"),
         ("https://10.0.0.1:2379", "http://127.0.0.1:2379"),
         (" --cacert ca.crt --cert client.crt --key client.key", ""),
         ("@1m", "@$(date +%FT%T.%NZ)"),
     ];
-    let [init, agent, check, list, verify, keys, drill, plan, save, status] =
-        code_lines(&read_page("docs/start.md"), "sh", &words).try_into().expect("all are run");
+    let [
+        init,
+        agent,
+        second,
+        reload,
+        restart,
+        check,
+        list,
+        verify,
+        keys,
+        drill,
+        plan,
+        save,
+        status,
+    ] = code_lines(&read_page("docs/start.md"), "sh", &words).try_into().expect("all are run");
     run_on_host(&format!(
         "
 {init} --yes
 mv /etc/rekindle/recovery-key.txt .
 {agent} 2>agent.log &
 until grep -q 'writing to archive' agent.log; do sleep 0.1; done
+{second} --yes
+{reload}
+{restart}
 {check}
 {list}
 {verify}

@@ -162,6 +162,8 @@ fn decryption_errors_give_the_reason() {
     let [key] = &files(&sealed.path("archive/keys"))[..] else { panic!() };
     let whole = std::fs::read(key).unwrap();
     std::fs::write(key, &whole[1..]).unwrap();
+    // A copy would stand in for the key file.
+    std::fs::remove_dir_all(sealed.path("archive/copies")).unwrap();
     let damaged = told(3, &[&sealed.flag("identity", "other")]);
     assert!(damaged.contains(key.to_str().unwrap()), "{damaged}");
     std::fs::write(key, whole).unwrap();
