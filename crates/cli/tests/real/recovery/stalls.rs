@@ -81,6 +81,7 @@ fn a_replacement_warns_about_an_archive_that_it_cannot_read() {
     scene.save();
     scene.hosts.take_down(0, Host::lose);
     fs::write(scene.path("archive/archive.json"), "?").unwrap();
+    fs::remove_dir_all(scene.path("archive/copies")).unwrap();
     let plan =
         exits(0, rekindle(["replace", "--dry-run", "--config", &scene.path("m0.yaml")])).all();
     assert!(plan.contains("warning: the cluster was not compared with its backups"), "{plan}");

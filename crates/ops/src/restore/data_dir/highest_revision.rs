@@ -3,7 +3,7 @@
 
 use super::target::{RestoreSettings, TargetDirectories};
 use super::{RestoreOptions, is_kubernetes, open_source};
-use crate::access::archive::read_configured;
+use crate::access::archive::open_configured;
 use crate::runtime::context::Context;
 use crate::runtime::error::Failure;
 use crate::runtime::text::group_digits;
@@ -30,7 +30,7 @@ pub fn highest_configured_revision(context: &Context) -> Revision {
     let configured = clusters.iter().filter_map(Context::cluster).flat_map(|it| &it.archives);
     let open = |archive: &rekindle_config::Archive| {
         let (archive, (answer, opened)) = (archive.clone(), channel());
-        std::thread::spawn(move || drop(answer.send(read_configured(&archive))));
+        std::thread::spawn(move || drop(answer.send(open_configured(&archive))));
         opened
     };
     let opening: Vec<_> = configured.map(open).collect();
