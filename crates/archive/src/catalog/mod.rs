@@ -589,13 +589,19 @@ impl Archive {
         self.list_bases_in(names::TIMELINES)
     }
 
-    /// Whether `error` is that of a base backup in cold storage which was stored no later than `base`.
-    /// Its header cannot be read, so the storage's clock decides.
+    /// Whether `error` is that of a base backup in cold storage which is not later than `base`. Its header
+    /// cannot be read, so its name decides within a timeline, and otherwise the time when it was stored.
     pub(crate) fn is_cold_before(&self, error: &Error, base: &BaseEntry) -> bool {
         let object = error.object().filter(|_| error.is_cold());
-        let name = object.and_then(|full| full.get(full.rfind(names::TIMELINES)?..));
-        let stored = |name: &str| self.store.modified(name).ok();
-        name.and_then(stored).is_some_and(|cold| Some(cold) <= stored(&base.name))
+        let Some(name) = object.and_then(|full| full.get(full.rfind(names::TIMELINES)?..)) else {
+            return false;
+        };
+        if names::timeline_of(name) == Some(base.timeline()) {
+            return names::parse_base(name).is_some_and(|last| last <= base.revision());
+        }
+        // An undelete stores `base` again, and its writer's clock may have been ahead.
+        let written = self.store.modified(&base.name).ok().min(Some(base.header.facts.ended_at));
+        self.store.modified(name).is_ok_and(|cold| Some(cold) <= written)
     }
 
     fn list_bases_in(&self, folder: &str) -> Result<Vec<ListedObject>, Error> {

@@ -4,6 +4,7 @@ use super::expiry::{ARCHIVE, Scene};
 use crate::agent::harness::Guarding;
 use crate::agent::protection::{alert, wait_until};
 use crate::harness::{done, told};
+use rekindle_archive::{Location, Store, StoreOptions};
 use serde_json::Value;
 
 fn is_data(key: &str) -> bool {
@@ -66,4 +67,29 @@ fn the_agent_takes_a_full_backup_and_reports_no_loss() {
     done(scene.configured(&["doctor"]));
     assert_eq!(alert(&view, "BackupLost"), None);
     assert_eq!(done(scene.configured(&["get", "@latest", "old"])), "value");
+}
+
+#[test]
+fn an_undeleted_base_backup_does_not_pass_for_newer_than_a_cold_one() {
+    let scene = Scene::start();
+    scene.cluster.etcdctl(["put", "key", "old"]);
+    scene.init("--yes");
+    scene.cluster.etcdctl(["put", "key", "new"]);
+    done(scene.configured(&["save"]));
+    let options = StoreOptions {
+        endpoint_url: Some(scene.bucket.endpoint_url.clone()),
+        variables: scene.bucket.variables.iter().cloned().collect(),
+        ..StoreOptions::default()
+    };
+    let store = Store::open(&Location::parse(ARCHIVE).unwrap(), &options).unwrap();
+    let mut bases = store.list("timelines").unwrap();
+    bases.retain(|object| object.name.ends_with(".base"));
+    bases.sort_by_key(|object| object.name.rsplit('/').next().map(str::to_owned));
+    let [older, newer] = &bases[..] else { panic!("{bases:?}") };
+    let bytes = store.read(&older.name, older.bytes).unwrap();
+    store.remove(&older.name).unwrap();
+    store.create(&older.name, bytes.to_vec()).unwrap();
+    scene.server.proxy().move_to_glacier(|key| key.ends_with(&newer.name));
+    let output = scene.configured(&["get", "@latest", "key"]).output().unwrap();
+    assert!(!output.status.success(), "{}", told(&output));
 }

@@ -27,7 +27,7 @@ fn prefix(prefix: &str) -> String {
 
 pub(super) struct Scene {
     pub server: S3Server,
-    bucket: Bucket,
+    pub bucket: Bucket,
     pub cluster: Cluster,
     scratch: tempfile::TempDir,
 }
