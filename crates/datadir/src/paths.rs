@@ -174,9 +174,14 @@ impl Place {
         Ok(if is_whole && !is_interrupted { self.clone() } else { current })
     }
 
-    /// The place for the fence `id`. A fence that began on the whole data directory stays there,
-    /// whatever files have appeared in the directory since.
+    /// The place for the fence `id`. A fence stays where it began, whatever files have appeared in
+    /// the data directory since.
     pub(crate) fn for_fence(&self, disk: &dyn Disk, id: &str) -> Result<Self, Error> {
+        if self.is_disposable
+            && names_in(disk, &self.data_dir)?.contains(&format!("{MEMBER}.fenced-{id}"))
+        {
+            return Ok(self.member_only());
+        }
         let current = self.for_restore(disk)?;
         if current == *self {
             return Ok(current);

@@ -39,6 +39,8 @@ impl<'a> Volume<'a> {
         let wal_dir = request.wal_dir.as_deref().map(Path::new);
         let wal_dir = wal_dir.filter(|wal_dir| *wal_dir != data_dir.join("member/wal"));
         let place = resolve_directories(data_dir, wal_dir)?;
+        // Bitnami's start script deletes the data directory if etcd fails on it, as it does on a fence.
+        let place = if is_bitnami(&place.data_dir) { place.disposable() } else { place };
         Ok(Self { request, name: &member.name, place })
     }
 
@@ -125,10 +127,8 @@ impl<'a> Volume<'a> {
         self.with_member_id(|file| file.stage(&old_dir, &fence.staged_data_dir(), member_id))
     }
 
-    /// The place for a fence beside a running pod. Bitnami's start script deletes the data directory
-    /// if etcd fails on it, as it does on a fence.
     pub(super) fn into_place(self) -> Place {
-        if is_bitnami(&self.place.data_dir) { self.place.disposable() } else { self.place }
+        self.place
     }
 
     /// Readies the volume for a fence beside a running pod. It creates no empty data directory.

@@ -188,13 +188,13 @@ fn restores_three_volumes_and_rolls_them_back() {
     jobs.on_all(Task::Deactivate, &Outcome::Done);
     jobs.on_all(Task::Reinstate, &Outcome::Done);
 
-    // One volume is intact, one is new and has no etcd data, and one has no data directory.
+    // One volume is intact and Bitnami's, one is new and has no etcd data, and one has no data directory.
     jobs.kill();
     let dirs = [0, 1, 2].map(|member| jobs.cluster.member(member).data_dir().to_owned());
     let old_database = fs::read(dirs[0].join("member/snap/db")).unwrap();
     dirs[1..].iter().for_each(|dir| fs::remove_dir_all(dir).unwrap());
     fs::create_dir_all(dirs[1].join("lost+found")).unwrap();
-    let id_file = dirs[1].join("member_id");
+    let id_file = dirs[0].join("member_id");
     fs::write(&id_file, "1\n").unwrap();
     fs::set_permissions(&id_file, fs::Permissions::from_mode(0o640)).unwrap();
     let staged = jobs.run(Task::Stage(0), 0);
@@ -214,12 +214,14 @@ fn restores_three_volumes_and_rolls_them_back() {
     fs::write(&removal_log, "Member 1 removed from cluster 2").unwrap();
     jobs.on_all(Task::Activate, &Outcome::Done);
     jobs.on_all(Task::Activate, &Outcome::Done);
+    // Bitnami's script deletes the data directory if etcd fails on the restored data.
+    assert!(dirs[0].with_added_extension("fenced-restore-1").join("member/snap/db").exists());
     assert!(!removal_log.exists() && removal_log.with_added_extension("fenced-restore-1").exists());
     jobs.cluster.members().iter().for_each(etcd::Member::start_unready);
     let verify = |expected| Task::Verify { expected, timeout_s: 60 };
     assert_eq!(jobs.run(verify(expected), 0), Outcome::Done);
     assert_eq!(jobs.cluster.etcdctl(["get", "", "--prefix"]).trim(), "key\nrestored");
-    let (id, name) = (fs::read_to_string(&id_file).unwrap(), jobs.cluster.member(1).name());
+    let (id, name) = (fs::read_to_string(&id_file).unwrap(), jobs.cluster.member(0).name());
     let listed = jobs.cluster.etcdctl(["member", "list"]);
     assert!(listed.contains(&format!("{}, started, {name},", id.trim())), "{id} {listed}");
     assert_eq!(fs::metadata(&id_file).unwrap().permissions().mode() & 0o777, 0o640);
