@@ -6,7 +6,8 @@ use crate::engine::Replacement;
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
 use crate::host::{ServiceManager, held_manifests, version_of};
 use crate::member::{
-    FlagSource, InstalledEtcd, LocalMember, MUST_MATCH_FLAGS, check_flag_sources, data_dir,
+    FlagSource, InstalledEtcd, LocalMember, MUST_MATCH_FLAGS, check_flag_sources,
+    check_given_flags, data_dir,
 };
 use crate::plan::members::share_url;
 use crate::remedy::Action;
@@ -46,7 +47,14 @@ pub(super) fn check_host(
     let unfinished_recovery = local.unfinished_recovery(is_serving)?;
     let dir = DataDirFacts { replacement, unfinished_recovery, ..inspect_data_dir(local, etcd)? };
     let mut findings = check_data_dir(&dir, listed);
-    findings.extend(check_flag_sources(&collect_flag_sources(local, observed, etcd, dir.wal_ids)));
+    let sources = collect_flag_sources(local, observed, etcd, dir.wal_ids);
+    let given = FlagSource::given([
+        ("name", local.name.clone()),
+        ("initial-advertise-peer-urls", local.peer_urls.join(",")),
+        ("data-dir", real_text(&local.paths.data_dir)),
+    ]);
+    findings.extend(check_flag_sources(&sources));
+    findings.extend(check_given_flags(&given, &sources));
     findings.extend(super::checks::check_start_settings(local, etcd, observed));
     findings.extend(crate::member::v2_store::check_upgrade(&local.paths));
     // The latency test is skipped if the directory is not writable.
@@ -104,6 +112,7 @@ fn inspect_data_dir(
     let (journal, disk) = (local.paths.journal(), disk_test_dir(local));
     Ok(DataDirFacts {
         path: path.display().to_string(),
+        is_unconfirmed: !etcd.is_some_and(|etcd| matches!(etcd.directory("data-dir"), Ok(Some(_)))),
         fence: fence_at(&RealDisk, &local.paths)?,
         restore_journal: journal.exists().then(|| journal.display().to_string()),
         mode: metadata.map(|stats| stats.mode()),
@@ -193,13 +202,6 @@ fn collect_flag_sources(
 ) -> Vec<FlagSource> {
     let flag = |name: &str, value: String| (name.to_owned(), value);
     let mut sources = Vec::from_iter(etcd.map(settings_source));
-    let mut own = BTreeMap::from([
-        flag("name", local.name.clone()),
-        flag("initial-advertise-peer-urls", local.peer_urls.join(",")),
-    ]);
-    own.insert("data-dir".to_owned(), real_text(&local.paths.data_dir));
-    let description = "Rekindle's flags or configuration".to_owned();
-    sources.push(FlagSource { description, flags: own });
     if let Some(process) = find_etcd_process(local, etcd) {
         let mut flags = process.flags.clone();
         for name in ["data-dir", "wal-dir"] {

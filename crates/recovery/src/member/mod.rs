@@ -44,7 +44,9 @@ pub use backup_label::BackupLabel;
 pub(crate) use corruption::Corruption;
 pub use data_dir::{MemberDataReport, NewerKeyCounts, ReplayReport};
 pub(crate) use exits::InstalledEtcd;
-pub(crate) use flag_sources::{FlagSource, MUST_MATCH_FLAGS, check_flag_sources};
+pub(crate) use flag_sources::{
+    FlagSource, MUST_MATCH_FLAGS, check_flag_sources, check_given_flags,
+};
 pub use host_step::{HostStep, run_step};
 pub use obstacles::Obstacle;
 pub use report::HostReport;
@@ -237,15 +239,13 @@ impl LocalMember {
         configured
             .flags
             .retain(|flag, urls| flag != "initial-advertise-peer-urls" || !is_own(urls));
-        let own = [
+        let given = FlagSource::given([
             ("name", self.name.clone()),
             ("data-dir", self.paths.data_dir.display().to_string()),
             ("wal-dir", data_dir::wal_directory(&self.paths).display().to_string()),
             ("initial-advertise-peer-urls", self.peer_urls.join(",")),
-        ];
-        let flags = own.map(|(name, value)| (name.to_owned(), value)).into();
-        let own = FlagSource { description: "Rekindle's flags or configuration".to_owned(), flags };
-        check_flag_sources(&[configured, own]).into_iter().next().map_or(Ok(()), |finding| {
+        ]);
+        check_given_flags(&given, &[configured]).into_iter().next().map_or(Ok(()), |finding| {
             Err(Failure::refused(format!("{}: {}", self.name, finding.what)).remedy(REMEDY))
         })
     }

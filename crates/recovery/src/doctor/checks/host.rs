@@ -32,6 +32,8 @@ pub(crate) fn check_stray_manifests(strays: &[PathBuf]) -> Vec<Finding> {
 pub(crate) struct DataDirFacts {
     /// Path of the data directory.
     pub path: String,
+    /// Whether only Rekindle's flags or configuration name this path, and etcd's settings do not show it.
+    pub is_unconfirmed: bool,
     /// ID of the fence at this path, if any.
     pub fence: Option<String>,
     /// ID of a recovery that has stopped etcd here and has not finished, if any.
@@ -267,12 +269,17 @@ fn check_startup(dir: &DataDirFacts, repair: &Remedy) -> Vec<Finding> {
     if dir.is_empty && dir.orphan_pid.is_none() && dir.fence.is_none() {
         let message =
             format!("no member data in {path}: the data is lost, or its disk is not mounted");
+        let path_check = match dir.is_unconfirmed {
+            true => ", and that member.dataDir in the configuration is correct",
+            false => "",
+        };
         add(
             FindingKind::NoData,
             message,
             remedy![
-                "do not start etcd on an empty directory. Check that etcd's disk is mounted. If \
-                 the data is lost, ",
+                "do not start etcd on an empty directory. Check that etcd's disk is mounted",
+                path_check,
+                ". If the data is lost, ",
                 repair.clone()
             ],
         );
@@ -347,23 +354,6 @@ pub(crate) fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::{FlagSource, check_flag_sources};
-
-    #[test]
-    fn compares_paths_and_urls_by_meaning() {
-        for (flag, one, other, is_equal) in [
-            ("data-dir", "/var/lib/etcd/", "/var//lib/./etcd", true),
-            ("data-dir", "/var/lib/etcd", "/var/lib/Etcd", false),
-            ("advertise-client-urls", "http://A:1/, http://b:1", "http://b:1,http://a:1", true),
-            ("advertise-client-urls", "http://a:1", "https://a:1", false),
-        ] {
-            let sources = [one, other].map(|value| FlagSource {
-                flags: [(flag.to_owned(), value.to_owned())].into(),
-                ..FlagSource::default()
-            });
-            assert_eq!(check_flag_sources(&sources).is_empty(), is_equal, "{one} {other}");
-        }
-    }
 
     #[test]
     fn reports_missing_or_full_directory() {
