@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// A certificate found in a host file.
@@ -32,6 +33,9 @@ pub struct HostFilesCheck {
     pub unread: Option<String>,
     /// Other parts of the check that could not be done, each with the reason.
     pub not_checked: Vec<String>,
+    /// The certificates of kubeadm's CAs whose keys a host does not have. No new host can issue from them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub external_authorities: BTreeSet<PathBuf>,
 }
 
 impl HostFilesCheck {

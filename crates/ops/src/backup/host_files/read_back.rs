@@ -188,6 +188,7 @@ impl<'a> Reader<'a> {
         });
         let judgement = judge(&hosts, &self.facts(cached.as_ref().or(fresh.as_ref())), also);
         check.gaps = judgement.gaps;
+        check.external_authorities = judgement.external_authorities;
         check.not_checked.extend(judgement.not_checked);
         Ok((check, fresh))
     }

@@ -114,6 +114,13 @@ fn check_host_files(context: &Context, plan: &SetupPlan) -> Result<Vec<String>, 
     if let Some(why) = &check.unread {
         context.warn(format!("the saved host files were not checked: {why}"));
     }
+    for path in &check.external_authorities {
+        context.info(format!(
+            "{} is treated as an external CA, because a host does not have its key. For a new host with \
+             another name or address, you must provide that CA's certificates",
+            path.display()
+        ));
+    }
     let mut remaining = Vec::new();
     let mut own = String::new();
     for gap in check.gaps {

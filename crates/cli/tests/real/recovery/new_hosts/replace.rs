@@ -126,6 +126,7 @@ fn needs_sshd_a_removed_member_comes_back_but_no_host_is_replaced_without_a_quor
     }
     site.back_up(&hosts);
     let [first, second] = hosts;
+    first.run(&format!("rekindle init {ARCHIVE} --yes 2>&1 | grep -F /etc/kubernetes/pki/ca.crt"));
     archive_secret_with_retired_key(&first);
     let members = first.members();
     let [first_id, second_id] =

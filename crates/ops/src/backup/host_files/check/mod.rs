@@ -16,7 +16,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_k8s::{Decoder, Keys};
 use rekindle_protocol::host_files::{Gap, GapKind};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// One host's backup.
 #[derive(Debug)]
@@ -96,6 +96,8 @@ pub struct Judgement {
     pub gaps: Vec<Gap>,
     /// The parts that could not be checked, each with the reason.
     pub not_checked: Vec<String>,
+    /// The certificates of kubeadm's CAs whose keys a host does not have.
+    pub external_authorities: BTreeSet<PathBuf>,
 }
 
 /// The etcd keys whose values [`judge`] needs.

@@ -38,6 +38,9 @@ pub(super) fn check(saved: &[SavedHost], cluster: &ClusterFacts, result: &mut Ju
     for host in &mut hosts {
         host.add_kubelet_config(kubelet.as_deref());
         result.not_checked.extend(host.why_unsupported().map(|why| format!("a rebuild: {why}")));
+        result
+            .external_authorities
+            .extend(kubeadm.iter().flat_map(|it| it.external_authorities(host)));
         for gap in host.gaps(kubeadm.as_ref(), cluster.time) {
             if !result.gaps.iter().any(|known| known.host == gap.host && known.path == gap.path) {
                 result.gaps.push(gap);
