@@ -45,6 +45,11 @@ pub fn by_hand<const N: usize>(heading: &str, words: &[(&str, &str)]) -> Result<
     section_commands("restore-host", heading, words)
 }
 
+/// Like [`commands`], for all of docs/start.md.
+pub fn getting_started(words: &[(&str, &str)]) -> Result<[String; 13]> {
+    section_commands("start", "", words)
+}
+
 /// Like [`commands`], for the text of `docs/PAGE.md` from `heading` to the next heading. An empty
 /// `heading` selects the whole page.
 pub fn section_commands<const N: usize>(
@@ -111,6 +116,11 @@ mod tests {
     fn a_command_that_nobody_types_is_told_of() {
         let all = commands::<1>(UNDO, &[]).unwrap_err().to_string();
         assert!(all.ends_with(" commands, but the test runs 1"), "{all}");
+    }
+
+    #[test]
+    fn the_lanes_know_every_command_of_the_guide() {
+        assert!(getting_started(&[]).unwrap()[2].starts_with("rekindle init "));
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub fn prepare(admin: &Administrator) -> Result<String> {
         fs::write(lab.path("workload.yaml"), include_str!("workload.yaml"))?;
         lab.kubectl("apply --filename workload.yaml")?;
         follow_page(admin)?;
-        "every command of docs/start.md worked"
+        "the commands of docs/start.md for one archive worked"
     };
     checks::cluster_works(admin, &BTreeSet::new())?;
     drill::check(admin)?;
@@ -45,8 +45,9 @@ fn follow_page(admin: &Administrator) -> Result<()> {
         (runbooks::EXAMPLE_TLS_FLAGS, ""),
         ("/backup/etcd", ARCHIVE),
     ];
-    let [init, agent, check, list, verify, keys, drill, plan, save, status] =
-        runbooks::section_commands("start", "", &words)?;
+    // The systemd lane adds the optional second archive.
+    let [init, agent, _, _, _, check, list, verify, keys, drill, plan, save, status] =
+        runbooks::getting_started(&words)?;
     let printed = admin.confirm(AGENT, &init)?;
     let key = runbooks::between(&printed, "Move ", " off this host")?;
     fs::write(lab.path(RECOVERY_KEY), lab.query(AGENT, &format!("cat {key}; rm {key}"))?)?;

@@ -47,7 +47,8 @@ impl GettingStarted<'_> {
         step("credentials", self.change_credentials())?;
         step("restore", self.restore_new_write())?;
         step("jobs", self.run_every_job())?;
-        step("alerts", self.only_one_destination_fires())
+        step("alerts", self.only_one_destination_fires())?;
+        step("two archives", self.add_archive())
     }
 
     fn start_etcd(&self) -> Result<()> {
@@ -63,19 +64,18 @@ impl GettingStarted<'_> {
 
     fn follow_page(&self) -> Result<String> {
         let endpoint = self.etcd.endpoint();
-        let [init, agent, check, list, verify, keys, drill, plan, save, status] =
-            runbooks::section_commands(
-                "start",
-                "",
-                &[(EXAMPLE_ENDPOINT, &endpoint), (runbooks::EXAMPLE_TLS_FLAGS, "")],
-            )?;
+        let [init, agent, _, _, _, check, list, verify, keys, drill, plan, save, status] =
+            runbooks::getting_started(&[
+                (EXAMPLE_ENDPOINT, &endpoint),
+                (runbooks::EXAMPLE_TLS_FLAGS, ""),
+            ])?;
         let printed = self.confirm_on_terminal(&init)?;
         ensure!(!printed.contains("--spool"), "init advises a flag that it lacks:\n{printed}");
         let recovery_key = between(&printed, "Move ", " off this host")?;
         self.machine.run(&["mv", recovery_key, "/srv/"])?;
 
         self.machine.run(&["systemd-run", "--unit=rekindle-trial", "sh", "-c", &agent])?;
-        self.wait_until_restorable("/foreground")?;
+        self.wait_until_restorable(ARCHIVE, "/foreground")?;
         self.machine.run(&["systemctl", "stop", "rekindle-trial"])?;
         for command in between(&printed, "As a systemd service:", "Or in the foreground:")?.lines()
         {
@@ -83,7 +83,7 @@ impl GettingStarted<'_> {
         }
         let user = self.shell("ps -o user= -p $(systemctl show --value -p MainPID rekindle)")?;
         ensure!(user.trim() == "rekindle", "the agent runs as {user}");
-        self.wait_until_restorable("/service")?;
+        self.wait_until_restorable(ARCHIVE, "/service")?;
 
         for command in [check, list, verify] {
             self.shell(&command)?;
@@ -96,7 +96,8 @@ impl GettingStarted<'_> {
         self.shell(&format!(
             "rekindle restore-files {ARCHIVE} --config {CONFIG} --host $(uname -n) --diff"
         ))?;
-        Ok("every command of the page worked, and the agent runs as the user rekindle".to_owned())
+        Ok("the commands for one archive worked, and the agent runs as the user rekindle"
+            .to_owned())
     }
 
     /// Runs a command on a terminal and confirms its plan. Returns what the terminal shows.
@@ -142,7 +143,7 @@ impl GettingStarted<'_> {
     }
 
     fn restore_new_write(&self) -> Result<String> {
-        self.wait_until_restorable("/last")?;
+        self.wait_until_restorable(ARCHIVE, "/last")?;
         // A drill starts etcd on the restored data. Only the new key and the agent's can decrypt it.
         self.shell(&format!("rekindle drill {ARCHIVE} --identity /srv/new-key.txt --probe /last"))?;
         Ok("a new write was restored with the new recovery key".to_owned())
@@ -179,10 +180,19 @@ impl GettingStarted<'_> {
         Ok("only OneDestination is firing".to_owned())
     }
 
+    fn add_archive(&self) -> Result<String> {
+        let [_, _, init, reload, restart, ..] = runbooks::getting_started(&[])?;
+        let second = init.split(' ').nth(2).context("the command names no archive")?;
+        self.shell(&format!("echo yes | script -qec '{init}' /dev/null; {reload}; {restart}"))?;
+        self.wait_until_restorable(ARCHIVE, "/both")?;
+        self.wait_until_restorable(second, "/both")?;
+        Ok(format!("the agent also writes to {second}"))
+    }
+
     /// Writes a key, and waits until continuous backup has stored it.
-    fn wait_until_restorable(&self, key: &str) -> Result<()> {
+    fn wait_until_restorable(&self, archive: &str, key: &str) -> Result<()> {
         self.etcd.etcdctl(&["put", key, "written"])?;
-        let get = ["rekindle", "get", ARCHIVE, key, "--config", CONFIG];
+        let get = ["rekindle", "get", archive, key, "--config", CONFIG];
         self.machine.wait_for(&format!("the archive has {key}"), SLOW_WITHIN, |machine| {
             Ok(machine.output(&get)?.contains("written").then_some(()))
         })
