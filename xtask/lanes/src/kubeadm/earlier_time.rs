@@ -59,6 +59,12 @@ pub fn by_hand(admin: &Administrator) -> Result<String> {
     for host in HOSTS {
         lab.run(host, "systemctl restart kubelet")?;
     }
+    // The archive has later writes, so the cluster is degraded until the administrator gives them up.
+    let keep = lab.wait_for("doctor offers to keep the restored data", || {
+        let printed = admin.diagnose(10)?;
+        Ok(runbooks::between(&printed, "keep it and back it up: `", "`")?.to_owned())
+    })?;
+    admin.run(AGENT, &keep)?;
     let comparison = admin.outage.get().map(|recover| {
         let percent = 100.0 * recover.div_duration_f64(outage);
         format!(", and for {:.1} s with recover ({percent:.0}%)", recover.as_secs_f64())
