@@ -89,7 +89,7 @@ fn finish(admin: &Administrator, hosts: &[Host]) -> Result<()> {
     for host in hosts {
         lab.run(*host, &format!("rm {RECOVERY_KEY}"))?;
     }
-    admin.run(AGENT, &check)?;
+    lab.wait_for("the new agent has taken over the change log", || lab.query(AGENT, &check))?;
     admin.run(AGENT, &list).map(drop)
 }
 
