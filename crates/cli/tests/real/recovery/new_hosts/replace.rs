@@ -2,7 +2,7 @@
 
 use super::host::Host;
 use super::site::{
-    ARCHIVE, CONFIG, DATA, NODES, RECOVERY_KEY, Site, check_cluster, check_successor,
+    ARCHIVE, CONFIG, DATA, INIT_LOG, NODES, RECOVERY_KEY, Site, check_cluster, check_successor,
 };
 use crate::compatibility::assert_kubeadm_report;
 use crate::harness::{DEADLINE, done, exits};
@@ -126,7 +126,8 @@ fn needs_sshd_a_removed_member_comes_back_but_no_host_is_replaced_without_a_quor
     }
     site.back_up(&hosts);
     let [first, second] = hosts;
-    first.run(&format!("rekindle init {ARCHIVE} --yes 2>&1 | grep -F /etc/kubernetes/pki/ca.crt"));
+    let printed = first.run(&format!("cat {INIT_LOG}"));
+    assert!(printed.contains("/etc/kubernetes/pki/ca.crt"), "{printed}");
     archive_secret_with_retired_key(&first);
     let members = first.members();
     let [first_id, second_id] =

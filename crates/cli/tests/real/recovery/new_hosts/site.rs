@@ -10,6 +10,8 @@ use std::process::Command;
 
 pub const ARCHIVE: &str = "/var/backups/etcd";
 pub const CONFIG: &str = "/etc/rekindle/config.yaml";
+/// The diagnostics that `init` has printed on a host.
+pub const INIT_LOG: &str = "/run/init.log";
 /// The path of the recovery key on the workstation.
 pub const RECOVERY_KEY: &str = "/var/home/recovery-key.txt";
 /// The control plane endpoint of the first cluster, which is its first host.
@@ -99,7 +101,9 @@ impl Site {
     pub fn back_up(&self, hosts: &[Host]) {
         for host in hosts {
             copy(&hosts[0], host, AGENT_KEY);
-            let report = done(host.shell(&format!("rekindle init {ARCHIVE} --yes -w=json")));
+            let report = done(host.shell(&format!(
+                "rekindle init {ARCHIVE} --yes -w=json 2>{INIT_LOG} || {{ cat {INIT_LOG} >&2; false; }}"
+            )));
             let report: Value = serde_json::from_str(&report).unwrap();
             let commands = report["systemdCommands"].as_array().unwrap().iter();
             for command in commands.filter_map(Value::as_str).filter(|it| !it.contains("--now")) {
