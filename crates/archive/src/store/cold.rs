@@ -49,6 +49,12 @@ impl ColdObjects {
             self.0.lock().insert(name.to_owned());
         }
     }
+
+    pub(super) fn record_error(&self, name: &str, error: &StoreError) {
+        if error.is_cold() {
+            self.0.lock().insert(name.to_owned());
+        }
+    }
 }
 
 impl Store {

@@ -483,6 +483,7 @@ impl StoreInner {
         if let (Some(cache), StoreErrorKind::NotFound) = (&self.cache, fault.kind) {
             cache.record_missing(name);
         }
+        self.cold.record_error(name, &fault);
         StoreError { cause: redact(&self.secrets, &fault.cause), ..fault }
     }
 

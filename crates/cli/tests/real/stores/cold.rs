@@ -70,6 +70,18 @@ fn the_agent_takes_a_full_backup_and_reports_no_loss() {
     assert_eq!(done(scene.configured(&["get", "@latest", "old"])), "value");
 }
 
+/// The pack has moved after the listing, or to an archive tier of S3 Intelligent-Tiering.
+#[test]
+fn the_agent_notices_a_cold_pack_that_the_listing_does_not_show() {
+    let scene = Scene::start();
+    scene.cluster.etcdctl(["put", "old", "value"]);
+    scene.init("--yes");
+    scene.server.proxy().reject(|head| {
+        (head.starts_with("GET ") && head.contains(".pack ")).then_some((403, "InvalidObjectState"))
+    });
+    Guarding::run(scene.configured(&["agent"])).wait_for("moved to cold storage");
+}
+
 #[test]
 fn an_undeleted_base_backup_does_not_pass_for_newer_than_a_cold_one() {
     let scene = Scene::start();
