@@ -16,6 +16,7 @@ use crate::read::read_base;
 use crate::store::{ListedObject, StoreErrorKind};
 use crate::verify::{Verification, VerifyProgress, VerifyRequest};
 use crate::write::parts_in_table;
+use rekindle_etcd::ClusterId;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -25,11 +26,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 pub struct BaseNeeds {
     /// The base backup's object name.
     pub base: String,
+    cluster: ClusterId,
     /// Empty if this host can neither decrypt the base backup, nor has written it.
     parts: Vec<Part>,
 }
 
 impl BaseNeeds {
+    /// Reads the parts from the digest table in `spool`, if they are still unknown. Returns whether
+    /// that has added any. A writer saves the table only after its base backup can be listed.
+    pub fn complete(&mut self, archive: &Archive, spool: &Path) -> bool {
+        if !self.parts.is_empty() {
+            return false;
+        }
+        self.parts = parts_in_table(archive, self.cluster, &self.base, spool).unwrap_or_default();
+        !self.parts.is_empty()
+    }
+
     /// The first pack or range of the change log that the listing of all timelines lacks.
     pub fn find_missing(&self, timelines: &[ListedObject]) -> Option<String> {
         let inventory = Inventory::from_listing(timelines.iter().cloned());
@@ -81,14 +93,17 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`], if a retry may help.
     pub fn needs_of(&self, entry: &BaseEntry, spool: &Path) -> Result<BaseNeeds, Error> {
-        let read = || self.can_decrypt().then(|| read_base(self, entry).map(|base| base.parts));
-        let parts = match parts_in_table(self, entry, spool).map(Ok).or_else(read) {
-            Some(Ok(parts)) => parts,
-            Some(Err(Error::Store(error))) if !error.is_read_refused() => return Err(error.into()),
-            // Verification reports a base backup that is corrupt.
-            _ => Vec::new(),
-        };
-        Ok(BaseNeeds { base: entry.name.clone(), parts })
+        let mut needs =
+            BaseNeeds { base: entry.name.clone(), cluster: entry.cluster(), parts: Vec::new() };
+        if !needs.complete(self, spool) && self.can_decrypt() {
+            match read_base(self, entry) {
+                Ok(base) => needs.parts = base.parts,
+                Err(Error::Store(error)) if !error.is_read_refused() => return Err(error.into()),
+                // Verification reports a base backup that is corrupt.
+                Err(_) => {}
+            }
+        }
+        Ok(needs)
     }
 
     /// The oldest object of each kind that the restore points from a base backup on need, oldest

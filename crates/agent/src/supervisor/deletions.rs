@@ -162,14 +162,18 @@ impl DeletionWatch {
     ) -> Result<(), Error> {
         let (archive, Some(object)) = (listing.archive, listing.newest_base) else { return Ok(()) };
         let has_probes = target.update(|it| !it.probes.is_empty() && !it.has_failed_probe);
-        let needs = match self.newest.as_ref().filter(|(needs, _)| needs.base == object.name) {
-            Some(_) if has_probes => return Ok(()),
-            Some((needs, _)) => needs.clone(),
-            None => {
-                let entry = archive.read_base_headers(vec![object.clone()])?.bases.pop();
-                let Some(entry) = entry else { return Ok(()) };
-                target.unlock(archive).needs_of(&entry, &target.context.archives.spool)?
+        let spool = &target.context.archives.spool;
+        let known = self.newest.as_ref().filter(|(needs, _)| needs.base == object.name);
+        let needs = if let Some((needs, _)) = known {
+            let mut needs = needs.clone();
+            if !needs.complete(archive, spool) && has_probes {
+                return Ok(());
             }
+            needs
+        } else {
+            let entry = archive.read_base_headers(vec![object.clone()])?.bases.pop();
+            let Some(entry) = entry else { return Ok(()) };
+            target.unlock(archive).needs_of(&entry, spool)?
         };
         let probes = archive.oldest_needed(&needs, &listing.survey.objects)?;
         self.newest = Some((needs, probes));

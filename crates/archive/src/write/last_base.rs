@@ -109,14 +109,15 @@ fn table_in(spool: &Path, archive: &Archive, cluster: ClusterId) -> PathBuf {
     spool.join(format!("{}-{cluster}.table", archive.id()))
 }
 
-/// The parts of a base backup, if the digest table in `spool` is that of this backup.
+/// The parts of the base backup `name`, if the digest table in `spool` is that of this backup.
 pub(crate) fn parts_in_table(
     archive: &Archive,
-    entry: &BaseEntry,
+    cluster: ClusterId,
+    name: &str,
     spool: &Path,
 ) -> Option<Vec<Part>> {
-    let table = DigestTable::open(&table_in(spool, archive, entry.cluster())).ok()??;
-    (table.base == entry.name).then(|| table.parts.clone())
+    let table = DigestTable::open(&table_in(spool, archive, cluster)).ok()??;
+    (table.base == name).then(|| table.parts.clone())
 }
 
 /// Extends the last base backup with the known log after it.

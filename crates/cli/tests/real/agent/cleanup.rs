@@ -146,6 +146,29 @@ fn an_agent_without_a_private_key_heals_too() {
     scene.agent.stop();
 }
 
+/// The digest table, which names the packs, is saved after its base backup.
+#[test]
+fn an_agent_without_a_private_key_reads_a_digest_table_that_appears_after_the_listing() {
+    let mut scene = Scene::start("HERE/sealed", false, |words| rekindle(words));
+    scene.wait_for_files("sealed/host");
+    scene.agent.stop();
+    let (files, hidden) = (files_in(Path::new(&scene.place.path(""))), scene.place.path("hidden"));
+    let ending_in = |end| files.iter().filter(move |it| it.extension().is_some_and(|it| it == end));
+    let table = ending_in("table").next().unwrap();
+    fs::rename(table, &hidden).unwrap();
+    scene.agent = Guarding::run(rekindle(["agent", "--config", scene.config.to_str().unwrap()]));
+    scene.address = scene.agent.address();
+    scene.put("two");
+
+    fs::rename(&hidden, table).unwrap();
+    delete(ending_in("pack"));
+    // This causes the listing that otherwise follows the end of the backup.
+    delete(&scene.files("sealed/host"));
+    scene.wait_until_healed();
+    scene.check_restore("healed");
+    scene.agent.stop();
+}
+
 /// No base backup is younger than the deleted files, so the copies are gone too.
 #[test]
 fn files_without_a_copy_are_written_back_from_memory() {
