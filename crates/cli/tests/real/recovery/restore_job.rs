@@ -158,6 +158,28 @@ fn a_restore_takes_over_the_fence_of_an_unfinished_replacement() {
     assert!(place.data_dir.with_added_extension("fenced-restore-1").join("member").is_dir());
 }
 
+/// Version 0.4 exchanged only `member` in Bitnami's data directory.
+#[test]
+fn a_restore_that_began_beside_a_member_id_file_is_finished_and_rolled_back_there() {
+    let mut jobs = Jobs::new();
+    jobs.kill();
+    let place = Place::new(jobs.cluster.member(0).data_dir(), None, &[]);
+    let read = |name: &str| fs::read(place.data_dir.join(name)).unwrap();
+    fs::write(place.data_dir.join("member_id"), "1\n").unwrap();
+    let old_database = read("member/snap/db");
+    Fence::locate(&RealDisk, &place, "restore-1").unwrap().put(&RealDisk, "test").unwrap();
+    jobs.restore("restore-1");
+    assert!(read("member.fenced-restore-1/snap/db") == old_database);
+    let id = String::from_utf8(read("member_id")).unwrap();
+    assert!(jobs.ids().1.contains(&u64::from_str_radix(id.trim(), 16).unwrap()), "{id}");
+
+    jobs.kill();
+    jobs.on_all(Task::Deactivate, &Outcome::Done);
+    jobs.on_all(Task::Reinstate, &Outcome::Done);
+    assert!(read("member/snap/db") == old_database);
+    assert_eq!(read("member_id"), b"1\n");
+}
+
 #[test]
 fn a_rollback_keeps_the_staged_data_only_if_the_backup_is_gone() {
     let mut jobs = Jobs::new();
