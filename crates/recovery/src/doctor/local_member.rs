@@ -219,7 +219,7 @@ fn collect_flag_sources(
         if !member.peer_urls.is_empty() {
             flags.insert("initial-advertise-peer-urls".to_owned(), member.peer_urls.join(","));
         }
-        sources.push(FlagSource { description: "the cluster's member list".to_owned(), flags });
+        sources.push(FlagSource::listed(flags));
     }
     sources
 }

@@ -32,11 +32,18 @@ const MEMBER_KEYS: [(&str, &str); 4] = [
     ("initial-advertise-peer-urls", "peerUrls"),
 ];
 
+const MEMBER_LIST: &str = "the cluster's member list";
+
 impl FlagSource {
     /// The member as Rekindle's flags or configuration describe it.
     pub(crate) fn given<const N: usize>(flags: [(&str, String); N]) -> Self {
         let flags = flags.map(|(name, value)| (name.to_owned(), value)).into();
         Self { description: "Rekindle's flags or configuration".to_owned(), flags }
+    }
+
+    /// The member as the cluster lists it.
+    pub(crate) fn listed(flags: BTreeMap<String, String>) -> Self {
+        Self { description: MEMBER_LIST.to_owned(), flags }
     }
 
     /// Describes the difference, if both sources have the flag.
@@ -67,12 +74,17 @@ pub(crate) fn check_flag_sources(sources: &[FlagSource]) -> Vec<Finding> {
 /// remedy never changes the cluster, because the configuration may be older than etcd's settings.
 pub(crate) fn check_given_flags(given: &FlagSource, sources: &[FlagSource]) -> Vec<Finding> {
     let check = |(flag, key): (&str, &str)| {
-        let message =
-            sources.iter().find(|it| it.flags.contains_key(flag))?.mismatch(given, flag)?;
-        let remedy = remedy![&*format!(
+        let source = sources.iter().find(|it| it.flags.contains_key(flag))?;
+        let message = source.mismatch(given, flag)?;
+        let mut remedy = format!(
             "set `member.{key}` in the configuration, or this command's --{flag}, to the value that etcd uses"
-        )];
-        Some(Finding::new(FindingKind::Flags, message, remedy))
+        );
+        // Without etcd's own settings, it is unknown which side is outdated.
+        if source.description == MEMBER_LIST {
+            remedy +=
+                ". If the member list is outdated instead, start etcd and repeat this command";
+        }
+        Some(Finding::new(FindingKind::Flags, message, remedy![&*remedy]))
     };
     MEMBER_KEYS.into_iter().filter_map(check).collect()
 }
