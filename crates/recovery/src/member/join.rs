@@ -2,7 +2,7 @@
 
 use super::fixed_settings::Contact;
 use super::steps::{clear_excluded_marker, create_missing_dir, existing_cluster_settings};
-use super::{LocalMember, MemberIdentity, Obstacle, REPLACE_FENCE_PREFIX};
+use super::{LocalMember, MemberIdentity, Obstacle, REPLACE_FENCE_PREFIX, data_dir};
 use crate::host::{ServiceManager, StartSettings};
 use crate::plan::auto_recovery;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
@@ -144,6 +144,10 @@ impl Joiner<'_> {
                     return Err(self.fence_after(local.stop_after_failure(failure)));
                 }
                 Contact::Waiting if Instant::now() >= deadline => {
+                    // `check_exit` sees no exit if etcd's log is unknown.
+                    if !data_dir::is_running(&local.paths)? {
+                        return Err(local.host.start_timeout(&local.name, self.timeout));
+                    }
                     let message = format!(
                         "{}: etcd has started, but the leader has not reached it within {} s",
                         local.name,

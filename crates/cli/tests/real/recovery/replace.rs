@@ -1,10 +1,11 @@
 //! Tests of `rekindle replace` against real clusters.
 
-use crate::harness::{done, exits, rekindle, told};
+use crate::harness::{DEADLINE, done, exits, rekindle, told};
 use crate::recovery::harness::{interrupted_after, killed_after, member};
-use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
+use rekindle_testkit::{Version, poll_again};
 use std::process::{Command, Output};
+use std::time::Instant;
 
 fn replace(hosts: &Hosts, host: &Host, more: &[&str]) -> Command {
     let mut command = rekindle(["replace", "--yes"]);
@@ -60,6 +61,43 @@ fn a_member_whose_disk_is_gone_is_replaced() {
     assert!(text.contains("Replaced m1"), "{text}");
     fill(&hosts, 5, 8);
     check_whole(&hosts, 8);
+}
+
+/// etcd has started empty with the learner's ID, and has exited at the leader's first heartbeat. Its WAL
+/// then looks like that of a learner that waits for its first start.
+#[test]
+fn a_learner_that_has_lost_its_data_gets_a_new_id_with_unchanged_settings() {
+    let hosts =
+        Hosts::with(Version::LATEST, Members(2)).flag("--strict-reconfig-check=false").start();
+    let (voter, learner) = (hosts.host(0), hosts.host(1));
+    let ask = |words: &[&str]| hosts.try_etcdctl_at(&voter.client_url, words).unwrap();
+    hosts.move_leader(0);
+    ask(&["member", "remove", &hosts.member_id(1)]);
+    learner.lose();
+    ask(&["member", "add", &learner.name, "--learner", "--peer-urls", &learner.peer_url]);
+    let members = hosts.initial_cluster();
+    learner.begin_as(&members, "existing");
+    let deadline = Instant::now() + DEADLINE;
+    while hosts.try_etcdctl_at(&learner.client_url, &["get", "/", "--consistency=s"]).is_err() {
+        assert!(poll_again(deadline), "the learner has not caught up");
+    }
+    learner.lose();
+    learner.begin_as(&members, "existing");
+    learner.wait_for_exit();
+
+    let replace = |flag| {
+        // The variable hides the script, and with it the place of etcd's log.
+        let start = "--start-command=ETCD_INITIAL_CLUSTER_STATE=new $START";
+        let mut command = rekindle(["replace", "-w=json", start, flag]);
+        command.args(member(&hosts, learner).iter().filter(|it| !it.starts_with("--start")));
+        command.env("START", &learner.start);
+        serde_json::from_str::<serde_json::Value>(&done(command)).unwrap()
+    };
+    let report = replace("--dry-run");
+    assert_eq!(report["plan"]["steps"][1]["step"], "remove", "{report}");
+    replace("--yes");
+    fill(&hosts, 0, 2);
+    check_whole(&hosts, 2);
 }
 
 /// The only known peer is a follower, and in etcd 3.5.16 only the leader promotes with authentication on.

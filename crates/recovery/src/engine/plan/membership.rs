@@ -202,7 +202,9 @@ impl Planner<'_> {
         let is_corrupt = host.is_running && listed.is_some_and(|member| member.is_named_corrupt);
         match listed {
             Some(member) if member.is_voter && member.is_serving() && !is_corrupt => steps.clear(),
-            Some(MemberView { is_voter: false, identity, .. }) if has_data_of(host, identity) => {
+            Some(learner @ MemberView { is_voter: false, identity, .. })
+                if has_data_of(host, learner) =>
+            {
                 steps = join(identity, true)[usize::from(host.is_running)..].to_vec();
             }
             Some(MemberView { is_voter: false, identity, client_urls, .. })
@@ -357,11 +359,15 @@ impl Planner<'_> {
 }
 
 /// Whether the host has the data of `learner`, and etcd runs or can start with it.
-fn has_data_of(host: &SurveyedHost, learner: &Voter) -> bool {
+fn has_data_of(host: &SurveyedHost, learner: &MemberView) -> bool {
     // With fixed settings, the learner has no database until its first start, which may come at any moment.
     let is_waiting = host.fixed_settings.is_some()
         && matches!(host.fault_kind(), Some(FailureKind::NotFound | FailureKind::DataDirInUse));
-    let can_start = host.fault.is_none() || is_waiting;
-    host.contents == Some(DataDirState::Member(learner.id))
+    let is_empty = host.fault_kind() == Some(FailureKind::NotFound)
+        || host.facts().is_some_and(|data| data.last_entry == (0, 0));
+    // A learner that has published its client URLs has acknowledged entries. etcd exits without them.
+    let has_lost_entries = is_empty && !learner.client_urls.is_empty();
+    let can_start = (host.fault.is_none() || is_waiting) && !has_lost_entries;
+    host.contents == Some(DataDirState::Member(learner.identity.id))
         && (host.is_running || (can_start && !host.has_exited() && !host.is_left_out))
 }
