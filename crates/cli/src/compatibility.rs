@@ -1,4 +1,4 @@
-//! The command line and the exit codes that the manual of 0.4.0 shows still work.
+//! The command line and the exit codes that the manual of 0.5.0 shows still work.
 //!
 //! These checks need the binary's own types. `tests/real/compatibility` has the others.
 
@@ -6,7 +6,7 @@ use crate::commands::Args;
 use clap::{Arg, Command, CommandFactory, Parser};
 use rekindle_protocol::exit::Code;
 
-const COMMAND_LINES: &str = include_str!("../tests/golden/72829c65/command-line.txt");
+const COMMAND_LINES: &str = include_str!("../tests/golden/05d75fd1/command-line.txt");
 
 /// Checks a recorded flag such as `--write-out,-w=table|json`, and returns its current definition.
 fn check_flag<'a>(command: &'a Command, recorded: &str) -> Result<&'a Arg, &'static str> {

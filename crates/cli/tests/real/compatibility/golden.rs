@@ -59,6 +59,12 @@ impl Release {
         month: "from=2025-12-01T00:00:00Z&to=2026-01-01T00:00:00Z",
         exchanges: 0,
     };
+    pub const SEVENTH: Self = Self {
+        directory: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/05d75fd1"),
+        recorded_at: "17731",
+        month: "from=2026-03-01T00:00:00Z&to=2026-04-01T00:00:00Z",
+        exchanges: 0,
+    };
 
     pub fn text(self, name: &str) -> String {
         fs::read_to_string(Path::new(self.directory).join(name)).unwrap()
@@ -79,7 +85,8 @@ macro_rules! for_each_release {
                 commit_ba051965: THIRD,
                 commit_17d1e281: FOURTH,
                 commit_e9d252d6: FIFTH,
-                commit_72829c65: SIXTH
+                commit_72829c65: SIXTH,
+                commit_05d75fd1: SEVENTH
             ],
             $($test),+
         );

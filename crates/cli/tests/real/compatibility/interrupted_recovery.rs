@@ -1,4 +1,4 @@
-//! Hosts on which a released version was recovering or rebuilding a cluster, or has restored one.
+//! Hosts on which a released version was recovering or rebuilding a cluster, or has restored or set up one.
 
 use crate::compatibility::golden::{Release, Scratch, for_each_release};
 use crate::compatibility::schema::{elements, fields};
@@ -10,6 +10,7 @@ use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -153,7 +154,7 @@ fn run_steps(host: &RecordedHost, case: &Value) {
 
 #[test]
 fn a_released_recovery_is_resumed_by_its_id() {
-    for release in [Release::FOURTH, Release::FIFTH, Release::SIXTH] {
+    for release in [Release::FOURTH, Release::FIFTH, Release::SIXTH, Release::SEVENTH] {
         for case in release.list("sessions/resume.json") {
             replay(release, &case);
         }
@@ -162,11 +163,43 @@ fn a_released_recovery_is_resumed_by_its_id() {
 
 #[test]
 fn a_released_recovery_is_rolled_back_by_its_id() {
-    for release in [Release::FOURTH, Release::FIFTH, Release::SIXTH] {
+    for release in [Release::FOURTH, Release::FIFTH, Release::SIXTH, Release::SEVENTH] {
         for case in release.list("sessions/rollback.json") {
             replay(release, &case);
         }
     }
+}
+
+#[test]
+fn a_released_kept_copy_is_restored() {
+    replay(Release::SEVENTH, &Release::SEVENTH.list("sessions/kept.json")[0]);
+}
+
+/// The state names etcd's default port, so the check needs its own network.
+#[test]
+fn a_check_knows_the_members_from_a_released_state() {
+    replay(Release::SEVENTH, &Release::SEVENTH.list("sessions/health.json")[0]);
+}
+
+#[test]
+fn a_member_is_restored_with_the_bump_that_a_released_host_has_announced() {
+    let case = &Release::SEVENTH.list("sessions/reconfigure.json")[0];
+    let host = RecordedHost::new(Release::SEVENTH, case);
+
+    // A note counts for 15 minutes from the time in its name. This moves the newest one to the present.
+    let notes = files(&host.scratch.path("archive/recovery/starts"));
+    let parts = |note: &Path| {
+        let (time, state) = note.file_name().unwrap().to_str().unwrap().split_once('-').unwrap();
+        (time.parse::<i64>().unwrap(), state.to_owned())
+    };
+    let newest = notes.iter().map(|note| parts(note).0).max().unwrap();
+    let age = jiff::Timestamp::now().as_millisecond() - newest;
+    for note in &notes {
+        let (time, state) = parts(note);
+        fs::rename(note, note.with_file_name(format!("{:020}-{state}", time + age))).unwrap();
+    }
+
+    run_steps(&host, case);
 }
 
 fn a_released_restore_note_becomes_a_history_record(release: Release) {
@@ -199,6 +232,12 @@ fn replay_with_system(release: Release, session: &str) {
 fn a_rebuild_keeps_its_json_and_continues_from_a_released_record() {
     replay_with_system(Release::FIFTH, "rebuild");
     replay_with_system(Release::SIXTH, "rebuild");
+    replay_with_system(Release::SEVENTH, "rebuild");
+}
+
+#[test]
+fn a_released_init_has_configured_the_member_and_two_archives() {
+    replay_with_system(Release::SEVENTH, "initialized");
 }
 
 #[test]
@@ -207,8 +246,13 @@ fn a_recovery_continues_with_the_released_settings_of_a_stopped_etcd() {
 }
 
 #[test]
-fn a_released_replacement_continues_and_that_of_a_host_keeps_its_output() {
+fn a_released_replacement_continues() {
     replay_with_system(Release::SIXTH, "replacement");
+}
+
+#[test]
+fn the_replacement_of_a_host_keeps_its_output() {
+    replay_with_system(Release::SEVENTH, "replace-host");
 }
 
 #[test]

@@ -7,11 +7,11 @@ use crate::recovery::scene::Scene;
 use rekindle_testkit::etcd::Host;
 use serde_json::Value;
 
-/// Asserts that a report has the fields that `command` of 0.4.0 printed on kubeadm nodes. The tests
+/// Asserts that a report has the fields that `command` of 0.5.0 prints on kubeadm nodes. The tests
 /// that have such nodes call it.
 #[track_caller]
 pub fn assert_kubeadm_report(command: &str, report: &Value) {
-    let reports = Release::SIXTH.list("kubeadm-reports.json");
+    let reports = Release::SEVENTH.list("kubeadm-reports.json");
     let recorded = reports.iter().find(|recorded| recorded["command"] == command).unwrap();
     assert_eq!(differences_of_text(recorded, &report.to_string()), [""; 0], "{report}");
 }
@@ -59,4 +59,4 @@ fn replace_keeps_its_json(release: Release) {
     replay(release, "replace");
 }
 
-for_each_release!([commit_72829c65: SIXTH], recover_keeps_its_json, replace_keeps_its_json);
+for_each_release!([commit_72829c65: SIXTH, commit_05d75fd1: SEVENTH], recover_keeps_its_json, replace_keeps_its_json);

@@ -84,7 +84,7 @@ fn released_objects_are_read_without_loss(release: Release) {
 
 #[test]
 fn released_restore_job_messages_are_read_without_loss() {
-    let releases = [Release::THIRD, Release::FOURTH];
+    let releases = [Release::THIRD, Release::FOURTH, Release::SEVENTH];
     for message in releases.iter().flat_map(|release| release.list("restore-job-messages.json")) {
         assert_round_trip::<Request>(&message["request"]);
         assert_round_trip::<Outcome>(&message["outcome"]);
@@ -108,4 +108,4 @@ fn a_stale_crd_rejects_the_request_for_one_member() {
 }
 
 for_each_release!(released_objects_are_read_without_loss);
-for_each_release!([commit_72829c65: SIXTH], released_crd_fields_are_served);
+for_each_release!([commit_72829c65: SIXTH, commit_05d75fd1: SEVENTH], released_crd_fields_are_served);

@@ -187,8 +187,8 @@ pub fn replay_in(
         };
         let mut command = scratch.rekindle(&[]);
         add_words(&mut command, line, &placeholders);
-        // The sessions of 0.4.0 state these settings themselves.
-        if release.directory != Release::SIXTH.directory {
+        // The sessions of 0.4.0 and later state these settings themselves.
+        if ![Release::SIXTH.directory, Release::SEVENTH.directory].contains(&release.directory) {
             ask_for_earlier_defaults(session, line, &step, &mut command);
         }
         let run = if step["exit"].is_null() { differences_of_stream } else { differences };
@@ -201,9 +201,26 @@ fn replay(release: Release, session: &str, cluster: Option<&Cluster>) -> Scratch
     let endpoint = cluster.map_or("", |cluster| cluster.member(0).client_url());
     let scratch = Scratch::new(release);
     replay_in(&scratch, release, session, &[("{endpoint}", endpoint)], |step| {
-        cluster.unwrap().etcdctl(step["etcdctl"].as_str().unwrap().split(' '));
+        if let Some(name) = step["delete"].as_str() {
+            std::fs::remove_file(scratch.path(name)).unwrap();
+        } else if step["file"].is_string() {
+            assert_written_file(&scratch, step);
+        } else {
+            cluster.unwrap().etcdctl(step["etcdctl"].as_str().unwrap().split(' '));
+        }
     });
     scratch
+}
+
+/// Compares the only file whose name starts with a step's `file` with the recording.
+fn assert_written_file(scratch: &Scratch, step: &Value) {
+    let start = format!("{}/{}", scratch.root(), step["file"].as_str().unwrap());
+    let mut written = files(Path::new(scratch.root()));
+    written.retain(|path| path.to_str().unwrap().starts_with(&start));
+    let [path] = &written[..] else { panic!("{start}: {written:?}") };
+
+    let text = std::fs::read_to_string(path).unwrap();
+    assert_eq!(differences_of_text(step, &text), [""; 0], "{text}");
 }
 
 fn replay_on_a_cluster(release: Release, session: &str) {
@@ -232,6 +249,7 @@ fn released_names_select_and_keep_their_restore_points() {
     replay_on_a_cluster(Release::FOURTH, "names");
     replay_on_a_cluster(Release::FIFTH, "names");
     replay_on_a_cluster(Release::SIXTH, "names");
+    replay_on_a_cluster(Release::SEVENTH, "names");
 }
 
 #[test]
@@ -239,26 +257,22 @@ fn released_kubernetes_objects_keep_their_history() {
     replay(Release::FIFTH, "objects", None);
 }
 
-#[test]
-fn undo_and_put_back_keep_their_json() {
-    replay_on_a_cluster(Release::SIXTH, "undo");
+fn undo_and_put_back_keep_their_json(release: Release) {
+    replay_on_a_cluster(release, "undo");
 }
 
-#[test]
-fn skipped_keys_and_ids_keep_their_fields() {
-    replay_on_a_cluster(Release::SIXTH, "details");
+fn skipped_keys_and_ids_keep_their_fields(release: Release) {
+    replay_on_a_cluster(release, "details");
 }
 
-#[test]
-fn put_back_through_an_api_server_keeps_its_json() {
-    let scratch = Scratch::new(Release::SIXTH);
+fn put_back_through_an_api_server_keeps_its_json(release: Release) {
+    let scratch = Scratch::new(release);
     api_server::serve(&scratch.path("kubeconfig"));
-    replay_in(&scratch, Release::SIXTH, "api-server", &[], |_| {});
+    replay_in(&scratch, release, "api-server", &[], |_| {});
 }
 
-#[test]
-fn failures_and_suggestions_keep_their_json() {
-    replay_on_a_cluster(Release::SIXTH, "failures");
+fn failures_and_suggestions_keep_their_json(release: Release) {
+    replay_on_a_cluster(release, "failures");
 }
 
 #[test]
@@ -283,7 +297,7 @@ fn stored_loss(data: &Path) -> Value {
 /// Released agents read the results of a later verification too, so the loss keeps its fields.
 #[test]
 fn a_released_loss_is_reported_and_kept() {
-    for release in [Release::FIFTH, Release::SIXTH] {
+    for release in [Release::FIFTH, Release::SIXTH, Release::SEVENTH] {
         let scratch = replay(release, "loss", None);
         let recorded = stored_loss(&Path::new(release.directory).join("data"));
         let current = stored_loss(Path::new(scratch.root()));
@@ -306,19 +320,45 @@ fn a_verification_keeps_the_released_times_of_a_drill_and_of_deleted_files() {
     }
 }
 
+/// Released agents read the results of a later verification too, so the record keeps its fields.
+#[test]
+fn a_released_record_of_the_change_log_reveals_a_deletion_and_is_kept() {
+    let release = Release::SEVENTH;
+    let scratch = replay(release, "change-log", None);
+
+    for archive in ["logged", "pruned"] {
+        let recorded = stored_results(&Path::new(release.directory).join("data"), archive, "log");
+        assert!(!recorded.is_empty(), "{archive}");
+        assert_eq!(stored_results(Path::new(scratch.root()), archive, "log"), recorded);
+    }
+}
+
 #[test]
 fn undelete_keeps_its_output() {
+    replay_on_a_bucket(Release::SIXTH, "undelete");
+}
+
+#[test]
+fn undelete_keeps_its_output_and_a_released_pin_encrypts_a_snapshot() {
+    replay_on_a_bucket(Release::SEVENTH, "bucket");
+}
+
+fn replay_on_a_bucket(release: Release, session: &str) {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    cluster.etcdctl(["put", "/app/0", "live"]);
+
     let server = S3Server::minio();
     let bucket = server.locked_bucket("locked");
     let variable = |name: &str| &*bucket.variables.iter().find(|pair| pair.0 == name).unwrap().1;
     let placeholders = [
+        ("{endpoint}", cluster.member(0).client_url()),
         ("{archive}", "s3://locked/etcd"),
         ("{storage}", &*bucket.endpoint_url),
         ("{access-key}", variable("AWS_ACCESS_KEY_ID")),
         ("{secret-key}", variable("AWS_SECRET_ACCESS_KEY")),
     ];
-    let release = Release::SIXTH;
-    replay_in(&Scratch::new(release), release, "undelete", &placeholders, |step| {
+
+    replay_in(&Scratch::new(release), release, session, &placeholders, |step| {
         let path = format!("/locked/etcd/{}", step["delete"].as_str().unwrap());
         server.signed_request("DELETE", &path, &[], "");
     });
@@ -335,8 +375,12 @@ fn released_environment_variables_are_known(release: Release) {
 
 for_each_release!(released_archives_verify_and_restore);
 for_each_release!(
-    [commit_72829c65: SIXTH],
+    [commit_72829c65: SIXTH, commit_05d75fd1: SEVENTH],
     commands_on_files_keep_their_output_and_exit_codes,
     commands_on_a_cluster_keep_their_output_and_exit_codes,
+    undo_and_put_back_keep_their_json,
+    skipped_keys_and_ids_keep_their_fields,
+    put_back_through_an_api_server_keeps_its_json,
+    failures_and_suggestions_keep_their_json,
     released_environment_variables_are_known
 );

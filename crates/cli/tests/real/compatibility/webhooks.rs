@@ -15,8 +15,14 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
 /// The releases whose recorded state has open alerts.
-const RELEASES: [Release; 5] =
-    [Release::SECOND, Release::THIRD, Release::FOURTH, Release::FIFTH, Release::SIXTH];
+const RELEASES: [Release; 6] = [
+    Release::SECOND,
+    Release::THIRD,
+    Release::FOURTH,
+    Release::FIFTH,
+    Release::SIXTH,
+    Release::SEVENTH,
+];
 /// The routing key in the recorded `agent.yaml`.
 const ROUTING_KEY: &str = "golden-routing-key";
 /// The fields whose values receivers act on. All other text is prose or a time.
@@ -120,7 +126,7 @@ impl Scene {
 
     /// Waits until each webhook has received its recorded payload for `state`.
     fn expect(&self, state: &str) {
-        let (mut missing, mut seen) = (Release::SIXTH.list("webhooks.json"), Vec::new());
+        let (mut missing, mut seen) = (Release::SEVENTH.list("webhooks.json"), Vec::new());
         let deadline = Instant::now() + DEADLINE;
         while !missing.is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -159,7 +165,7 @@ fn interface(payload: &Value) -> BTreeSet<String> {
 
 #[test]
 fn released_payloads_are_sent_in_every_format() {
-    let scene = Scene::new(Release::SIXTH);
+    let scene = Scene::new(Release::SEVENTH);
     let _agent = scene.start();
     scene.expect("firing");
     scene.resume();
@@ -198,4 +204,4 @@ fn an_outage_is_reported_with_its_cause(release: Release) {
     assert!(std::iter::from_fn(next).any(is_complete), "no payload has {recorded:?}");
 }
 
-for_each_release!([commit_72829c65: SIXTH], an_outage_is_reported_with_its_cause);
+for_each_release!([commit_72829c65: SIXTH, commit_05d75fd1: SEVENTH], an_outage_is_reported_with_its_cause);
