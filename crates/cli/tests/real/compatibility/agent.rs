@@ -217,7 +217,7 @@ fn an_agent_resumes_from_released_state(release: Release) {
 
 for_each_release!(an_agent_resumes_from_released_state);
 for_each_release!(
-    [commit_72829c65: SIXTH, commit_05d75fd1: SEVENTH],
+    [commit_05d75fd1: SEVENTH],
     released_routes_and_metrics_are_served,
     released_alerts_keep_their_names,
     the_api_and_the_commands_for_an_agent_keep_their_output

@@ -1,4 +1,4 @@
-//! The stored data of every release opens, and the interfaces in the manual of 0.4.0 still work. Each
+//! The stored data of every release opens, and the interfaces in the manual of 0.5.0 still work. Each
 //! directory in `tests/golden` has a README that describes its files.
 
 mod agent;

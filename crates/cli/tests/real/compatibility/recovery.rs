@@ -59,4 +59,4 @@ fn replace_keeps_its_json(release: Release) {
     replay(release, "replace");
 }
 
-for_each_release!([commit_72829c65: SIXTH, commit_05d75fd1: SEVENTH], recover_keeps_its_json, replace_keeps_its_json);
+for_each_release!([commit_05d75fd1: SEVENTH], recover_keeps_its_json, replace_keeps_its_json);

@@ -108,4 +108,4 @@ fn a_stale_crd_rejects_the_request_for_one_member() {
 }
 
 for_each_release!(released_objects_are_read_without_loss);
-for_each_release!([commit_72829c65: SIXTH, commit_05d75fd1: SEVENTH], released_crd_fields_are_served);
+for_each_release!([commit_05d75fd1: SEVENTH], released_crd_fields_are_served);

@@ -255,6 +255,12 @@ fn released_names_select_and_keep_their_restore_points() {
 #[test]
 fn released_kubernetes_objects_keep_their_history() {
     replay(Release::FIFTH, "objects", None);
+    replay(Release::SIXTH, "objects", None);
+}
+
+#[test]
+fn released_archives_get_a_new_key_and_give_up_a_loss() {
+    replay(Release::SIXTH, "maintenance", None);
 }
 
 fn undo_and_put_back_keep_their_json(release: Release) {
@@ -334,16 +340,7 @@ fn a_released_record_of_the_change_log_reveals_a_deletion_and_is_kept() {
 }
 
 #[test]
-fn undelete_keeps_its_output() {
-    replay_on_a_bucket(Release::SIXTH, "undelete");
-}
-
-#[test]
 fn undelete_keeps_its_output_and_a_released_pin_encrypts_a_snapshot() {
-    replay_on_a_bucket(Release::SEVENTH, "bucket");
-}
-
-fn replay_on_a_bucket(release: Release, session: &str) {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     cluster.etcdctl(["put", "/app/0", "live"]);
 
@@ -358,7 +355,8 @@ fn replay_on_a_bucket(release: Release, session: &str) {
         ("{secret-key}", variable("AWS_SECRET_ACCESS_KEY")),
     ];
 
-    replay_in(&Scratch::new(release), release, session, &placeholders, |step| {
+    let release = Release::SEVENTH;
+    replay_in(&Scratch::new(release), release, "bucket", &placeholders, |step| {
         let path = format!("/locked/etcd/{}", step["delete"].as_str().unwrap());
         server.signed_request("DELETE", &path, &[], "");
     });
@@ -375,7 +373,7 @@ fn released_environment_variables_are_known(release: Release) {
 
 for_each_release!(released_archives_verify_and_restore);
 for_each_release!(
-    [commit_72829c65: SIXTH, commit_05d75fd1: SEVENTH],
+    [commit_05d75fd1: SEVENTH],
     commands_on_files_keep_their_output_and_exit_codes,
     commands_on_a_cluster_keep_their_output_and_exit_codes,
     undo_and_put_back_keep_their_json,

@@ -204,4 +204,4 @@ fn an_outage_is_reported_with_its_cause(release: Release) {
     assert!(std::iter::from_fn(next).any(is_complete), "no payload has {recorded:?}");
 }
 
-for_each_release!([commit_72829c65: SIXTH, commit_05d75fd1: SEVENTH], an_outage_is_reported_with_its_cause);
+for_each_release!([commit_05d75fd1: SEVENTH], an_outage_is_reported_with_its_cause);
