@@ -2641,8 +2641,8 @@ spec:
             fieldRef:
               fieldPath: metadata.namespace
         - name: REKINDLE_IMAGE
-          value: rekindle:0.5.0
-        image: rekindle:0.5.0
+          value: rekindle:0.6.0
+        image: rekindle:0.6.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:
