@@ -4,6 +4,9 @@
 //! from the same five minutes, hour or day, once that period has ended or the size limit is
 //! reached. Lower levels stay small, so that they fill segments of the last level well.
 //!
+//! The end of a period starts no merge while the whole log is younger than five minutes. A short run
+//! of a new writer therefore leaves the same objects, whatever the time of day.
+//!
 //! Invariants: a segment is never split across two merged segments, because neither would supersede
 //! it. A merge never spans two epochs or a gap.
 
@@ -31,6 +34,9 @@ const LEVELS: [MergeLevel; LAST_LEVEL as usize] = [
     MergeLevel { span_ms: 24 * 60 * 60_000, bytes: 63 << 20 },
 ];
 
+/// The age, in milliseconds, that a segment of the log must reach before the end of a period starts a merge.
+const MIN_LOG_AGE_MS: i64 = LEVELS[0].span_ms;
+
 /// The highest merge level. Its segments are not merged again.
 pub(crate) const LAST_LEVEL: u8 = 3;
 
@@ -44,6 +50,8 @@ pub(crate) fn next(
     until: Moment,
     is_signed: bool,
 ) -> Option<Range<usize>> {
+    let is_old_enough = log.iter().any(|(_, at)| until.0.saturating_sub(at.0) >= MIN_LOG_AGE_MS);
+
     (0..).zip(&LEVELS).find_map(|(below, level)| {
         let span = |at: Moment| at.0.div_euclid(level.span_ms);
         let mut start = 0;
@@ -56,7 +64,7 @@ pub(crate) fn next(
                 }
                 let fit =
                     count_fitting(group, if is_signed { SMALL_SEGMENT_BYTES } else { level.bytes });
-                if fit < group.len() || span(*at) < span(until) {
+                if fit < group.len() || (is_old_enough && span(*at) < span(until)) {
                     return Some(start..start + fit);
                 }
             }
@@ -135,6 +143,24 @@ mod tests {
         });
         let log = hours.each_ref().map(|hour| (hour, Moment(0)));
         assert_eq!([false, true].map(|it| next(&log, Moment(DAY), it)), [Some(0..2), Some(0..1)]);
+    }
+
+    #[test]
+    fn a_new_log_is_first_merged_after_five_minutes_at_any_time_of_day() {
+        let flushes = [2, 3].map(|revision| sample_segment(revision, 9));
+        for start in [0, 1, 299_999, 3_599_999, DAY - 1] {
+            let log = flushes.each_ref().map(|flush| (flush, Moment(start)));
+            assert_eq!(next(&log, Moment(start + 299_999), false), None, "{start}");
+            assert_eq!(next(&log, Moment(start + 300_000), false), Some(0..2), "{start}");
+        }
+    }
+
+    #[test]
+    fn an_older_log_is_merged_as_soon_as_a_period_ends() {
+        let merged = SegmentEntry { level: 1, ..sample_segment(2, 9) };
+        let [first, second] = [3, 4].map(|revision| sample_segment(revision, 9));
+        let log = [(&merged, Moment(0)), (&first, Moment(599_998)), (&second, Moment(599_999))];
+        assert_eq!(next(&log, Moment(600_000), false), Some(1..3));
     }
 
     #[test]

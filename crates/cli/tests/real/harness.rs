@@ -158,6 +158,31 @@ pub fn shift_clock(command: &mut Command, days: i64) {
     command.env("NO_FAKE_STAT", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
 }
 
+/// A clock that a test steps while its command runs.
+pub struct SteppedClock {
+    directory: tempfile::TempDir,
+}
+
+impl SteppedClock {
+    /// Gives `command` a clock that is `seconds` ahead of the real one.
+    pub fn of(command: &mut Command, seconds: i64) -> Self {
+        let clock = Self { directory: tempfile::tempdir().unwrap() };
+        clock.set_offset(seconds);
+
+        shift_clock(command, 0);
+        command.env_remove("FAKETIME").env("FAKETIME_NO_CACHE", "1");
+        command.env("FAKETIME_TIMESTAMP_FILE", clock.directory.path().join("offset"));
+        clock
+    }
+
+    /// Sets the clock `seconds` ahead of the real one.
+    pub fn set_offset(&self, seconds: i64) {
+        let new = self.directory.path().join("new");
+        std::fs::write(&new, format!("{seconds:+}")).unwrap();
+        std::fs::rename(new, self.directory.path().join("offset")).unwrap();
+    }
+}
+
 /// The flag with which a coordinator calls `on-host`.
 pub fn protocol() -> String {
     format!("--protocol={}", rekindle_recovery::member::protocol::PROTOCOL)

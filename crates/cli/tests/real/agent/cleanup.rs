@@ -309,33 +309,32 @@ fn a_bucket_is_healed_and_its_old_versions_can_still_be_undeleted() {
 
 impl Scene {
     /// Two base backups, of which the later one needs none of the change log between them. Returns its
-    /// first segment once the agent has recorded it.
-    fn with_log_between_backups() -> (Self, BTreeSet<PathBuf>) {
-        let mut scene = Self::in_directory();
-        let mut log = scene.files("sealed/timelines");
+    /// segments once the agent has recorded them.
+    fn with_log_between_backups(&self) -> BTreeSet<PathBuf> {
+        self.put("two");
+        let mut log = self.files("sealed/timelines");
         log.retain(|path| path.extension().is_some_and(|it| it == "seg"));
-        (scene.agent, scene.address) = scene.agent.restart(&scene.config);
-        scene.cluster.etcdctl(["del", "--prefix", ""]);
-        scene.put("two");
-        let status = scene.cluster.etcdctl_json(["get", "last"]);
-        scene.cluster.etcdctl(["compact", "--physical", &status["header"]["revision"].to_string()]);
-        done(["save", "--full", "--config", scene.config.to_str().unwrap()]);
+        self.cluster.etcdctl(["del", "--prefix", ""]);
+        self.put("three");
+        let status = self.cluster.etcdctl_json(["get", "last"]);
+        self.cluster.etcdctl(["compact", "--physical", &status["header"]["revision"].to_string()]);
+        done(["save", "--full", "--config", self.config.to_str().unwrap()]);
         // The agent lists the archive after each of its base backups.
-        scene.take_backup();
+        self.take_backup();
         let archive =
-            Archive::open(Store::directory(Path::new(&scene.place.path("sealed"))).unwrap());
+            Archive::open(Store::directory(Path::new(&self.place.path("sealed"))).unwrap());
         let (archive, deadline) = (archive.unwrap(), Instant::now() + DEADLINE);
         while archive.verification_history().unwrap().log == RecordedLog::default() {
             assert!(poll_again(deadline), "the change log is not recorded");
         }
-        (scene, log)
+        log
     }
 }
 
 #[test]
 fn change_log_that_is_deleted_between_backups_is_a_loss_until_it_is_given_up() {
-    let (scene, log) = Scene::with_log_between_backups();
-    delete(&log);
+    let scene = Scene::in_directory();
+    delete(&scene.with_log_between_backups());
     scene.take_backup();
     wait_until(&scene.address, |view| alert(view, "BackupLost").is_some());
     let (archive, config) = (scene.place.path("sealed"), scene.config.to_str().unwrap());
@@ -347,7 +346,8 @@ fn change_log_that_is_deleted_between_backups_is_a_loss_until_it_is_given_up() {
 
 #[test]
 fn change_log_that_a_prune_has_released_is_no_loss() {
-    let (scene, log) = Scene::with_log_between_backups();
+    let scene = Scene::in_directory();
+    let log = scene.with_log_between_backups();
     let (archive, config) = (scene.place.path("sealed"), scene.config.to_str().unwrap());
     done([
         "archive",

@@ -89,17 +89,6 @@ impl Guarding {
         Self(Logged::start(command))
     }
 
-    /// Restarts the agent, and returns its new address. This begins a writer epoch.
-    ///
-    /// A test that damages a segment must make it the only one of its epoch. Otherwise the writer
-    /// merges it at the next multiple of five minutes, and so writes its revisions again.
-    pub fn restart(self, config: &Path) -> (Self, String) {
-        self.stop();
-        let mut agent = Self::start(config);
-        let address = agent.address();
-        (agent, address)
-    }
-
     /// Fetches `/metrics` from the agent at `address`.
     pub fn metrics(address: &str) -> String {
         let mut stream = TcpStream::connect(address).unwrap();

@@ -243,14 +243,11 @@ fn a_corrupt_change_log_is_restorable_only_up_to_the_damage() {
     // A pause keeps the agent from replacing the lost data.
     let fields =
         "  archives: [{url: HERE/archive}]\n  capture: {flushInterval: 1s}\n  paused: test\n";
-    let config = place.configure("a", &cluster, "alerts: {maxLag: 5s}\n", fields);
-    let (agent, address) = start(&config);
+    let (agent, address) = start(&place.configure("a", &cluster, "alerts: {maxLag: 5s}\n", fields));
     wait_for_state(&address, "current");
     put_and_wait(&cluster, &address, "one");
-    let (agent, address) = agent.restart(&config);
-    put_and_wait(&cluster, &address, "two");
-    let (agent, address) = agent.restart(&config);
     let archive = PathBuf::from(place.path("archive"));
+    put_and_wait(&cluster, &address, "two");
     let mut segments = files(&archive, "seg");
     segments.retain(|path| path.to_string_lossy().contains(&format!("-{0:020}-{0:020}-", 3)));
     let contents: Vec<_> = segments.iter().map(|path| fs::read(path).unwrap()).collect();

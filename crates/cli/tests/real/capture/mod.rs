@@ -13,6 +13,7 @@ mod hashes;
 mod hostile;
 mod lies;
 mod looking;
+mod merges;
 mod named;
 mod others;
 mod put_back;

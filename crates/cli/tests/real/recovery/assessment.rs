@@ -3,7 +3,7 @@
 use super::contradictions::{follow, restore_by_hand, scene, suggestions, take_snapshot};
 use crate::agent::harness::Guarding;
 use crate::agent::protection::{alert, wait_until};
-use crate::harness::{done, exits, rekindle, shift_clock, told};
+use crate::harness::{SteppedClock, done, exits, rekindle, shift_clock, told};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members, etcdutl};
@@ -183,21 +183,13 @@ fn a_deleted_pack_is_not_green_without_the_private_key() {
 fn a_step_of_the_clock_raises_no_alert_about_the_backups() {
     let scene = scene(Version::LATEST, 1);
     configure(&scene, None, "listen: 127.0.0.1:0", "capture: {flushInterval: 1s}");
-    let offset = scene.path("offset");
-    let set_offset = |seconds: i64| {
-        fs::write(scene.path("offset.new"), format!("{seconds:+}")).unwrap();
-        fs::rename(scene.path("offset.new"), &offset).unwrap();
-    };
-    set_offset(0);
     let mut command = on_m0(&scene, &["agent"]);
-    shift_clock(&mut command, 0);
-    command.env_remove("FAKETIME").env("FAKETIME_TIMESTAMP_FILE", &offset);
-    command.env("FAKETIME_NO_CACHE", "1");
+    let clock = SteppedClock::of(&mut command, 0);
     let mut agent = Guarding::run(command);
     let address = agent.address();
     wait_until(&address, is_green);
     for seconds in [1200, 0, -1200, 0] {
-        set_offset(seconds);
+        clock.set_offset(seconds);
         scene.hosts.put("/step", &seconds.to_string());
         let revision = scene.revision();
         wait_until(&address, |view| {
