@@ -84,7 +84,7 @@ fn alerts_about_this_host_end_without_a_job_run_or_a_signal() {
     run_job(&mut agent, &place, "files-main", "succeeded");
     let valid = fs::read(&config).unwrap();
     fs::write(&config, "clusters: 3").unwrap();
-    agent.signal("-HUP");
+    agent.reload(&config);
     let firing = ["CertificateExpires", "ConfigurationBad", "IdentitiesOnHost"];
     wait_for_alerts(&address, DEADLINE, &firing);
 

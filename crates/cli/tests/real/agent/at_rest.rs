@@ -1,6 +1,7 @@
 //! A rotation of the key with which Kubernetes encrypts Secrets, on a host with kubeadm's layout.
 
 use crate::agent::harness::{Guarding, Place};
+use crate::agent::slow_schedules;
 use crate::harness::{BINARY, CleanEnv, done, endpoints, exits, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -56,7 +57,7 @@ fn a_rotated_key_is_saved_at_once_and_a_restore_names_the_old_file() {
     hostFiles: {schedule: '@every 24h', host: node-1, paths: [HERE/keys.yaml]}
   capture: {enabled: false, bases: '@every 24h'}
 ";
-    place.configure("agent", &cluster, "", fields);
+    slow_schedules::postpone_in(&place.configure("agent", &cluster, "", fields));
     let mut agent =
         Guarding::run(on_control_plane(&place, "exec rekindle agent --config agent.yaml"));
     agent.wait_for("files-main: job succeeded");

@@ -1,5 +1,6 @@
 //! Helpers that run an agent and read its log, metrics and job history.
 
+use crate::agent::slow_schedules;
 use crate::harness::{BINARY, DEADLINE, Logged, done, rekindle};
 use rekindle_testkit::etcd::Cluster;
 use rekindle_testkit::poll_again;
@@ -85,8 +86,23 @@ impl Guarding {
         Self::run(command)
     }
 
+    /// Runs a command that is or starts an agent. An argument that ends in `.yaml` is its
+    /// configuration, whose [slow jobs are postponed](slow_schedules).
     pub fn run(command: Command) -> Self {
+        let directory = command.get_current_dir().unwrap_or(Path::new(""));
+        let args = command.get_args().map(|arg| arg.to_str().unwrap());
+        let paths = args.map(|arg| directory.join(arg.trim_start_matches("--config=")));
+        paths
+            .filter(|path| path.extension().is_some_and(|it| it == "yaml") && path.is_file())
+            .for_each(|config| slow_schedules::postpone_in(&config));
+
         Self(Logged::start(command))
+    }
+
+    /// Tells the agent to read its changed configuration.
+    pub fn reload(&self, config: &Path) {
+        slow_schedules::postpone_in(config);
+        self.signal("-HUP");
     }
 
     /// Fetches `/metrics` from the agent at `address`.

@@ -151,6 +151,9 @@ fn the_agent_runs_from_the_written_configuration_with_an_empty_environment() {
         assert!(poll_again(deadline), "{}", told(&get.output().unwrap()));
     }
     agent.stop();
+
+    // The harness has changed the schedules, and `init` refuses a file that differs from its own.
+    fs::write(host.config(), config).unwrap();
     let again = host.expect_unchanged(0, &mut servers.init(&host));
     assert_eq!(again["fingerprint"], result["fingerprint"]);
 }

@@ -38,6 +38,7 @@ mod schedules;
 mod selection;
 mod service_user;
 mod several;
+mod slow_schedules;
 mod snapshots;
 mod supervision;
 mod terminal;

@@ -77,7 +77,7 @@ fn a_full_state_disk_is_shown_everywhere() {
 /// Makes the configuration invalid, and waits until the agent has refused it.
 fn break_configuration(agent: &mut Guarding, config: &str) {
     fs::write(config, fs::read_to_string(config).unwrap() + "noSuchKey: 1\n").unwrap();
-    agent.signal("-HUP");
+    agent.reload(config.as_ref());
     agent.wait_for("ConfigurationBad");
 }
 

@@ -163,7 +163,7 @@ fn put_done(store: &Store, job: &str, slot: Timestamp) {
 fn record_retention_follows_reloaded_config() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
-    let fields = "  snapshots: [{name: one, schedule: '@every 8000h', to: [HERE/one.db]}]\n";
+    let fields = "  snapshots: [{name: one, schedule: '@yearly', to: [HERE/one.db]}]\n";
     let config = place.configure("agent", &cluster, "keepRecords: 40d\n", fields);
     let own = place.path("agent/clusters/prod");
     fs::create_dir_all(&own).unwrap();
@@ -177,8 +177,7 @@ fn record_retention_follows_reloaded_config() {
         let deadline = Instant::now() + DEADLINE;
         let count = || {
             let all = records::since(&store, Some("prod"), Timestamp::UNIX_EPOCH).unwrap();
-            // Count only the seeded records, because the job itself may also run during the test.
-            all.iter().filter(|it| it.host == "earlier-host").count()
+            all.len()
         };
         while count() != want {
             assert!(poll_again(deadline), "{} records are left", count());
@@ -187,7 +186,7 @@ fn record_retention_follows_reloaded_config() {
     let mut agent = Guarding::start(&config);
     wait_for(2);
     place.configure("agent", &cluster, "keepRecords: 10d\n", fields);
-    agent.signal("-HUP");
+    agent.reload(&config);
     agent.wait_for("reloaded the configuration");
     wait_for(1);
     let printed = agent.stop();
@@ -211,7 +210,7 @@ fn missed_jobs_catch_up_and_old_data_is_pruned() {
             "  archives: [{{place: HERE/archive}}]
   capture: {{enabled: false}}
   snapshots:
-  - {{name: monthly, schedule: '@monthly', to: [HERE/monthly.db]}}
+  - {{name: daily, schedule: '@daily', to: [HERE/daily.db]}}
   - {{name: yearly, schedule: '@every 8000h', to: [HERE/yearly.db]}}
   - {{name: missed, schedule: '0 0 {} {} *', to: [HERE/missed.db]}}
 ",
@@ -223,21 +222,21 @@ fn missed_jobs_catch_up_and_old_data_is_pruned() {
     let stores =
         [&own, &place.path("archive")].map(|path| Store::directory(path.as_ref()).unwrap());
     let put = |job: &str, slot| stores.iter().for_each(|store| put_done(store, job, slot));
-    // The first day of this month has passed since this run.
-    let monthly = "snapshot-monthly";
-    put(monthly, ago(now.to_zoned(TimeZone::UTC).day().into()));
+    // Three runs were missed since this one.
+    let daily = "snapshot-daily";
+    put(daily, ago(3));
     put("snapshot-yearly", ago(1));
-    put(monthly, ago(42));
+    put(daily, ago(42));
     // The last success is older than the job history retention.
     put("snapshot-missed", ago(70));
     let mut guarding = Guarding::start(&config);
-    guarding.wait_for("snapshot-monthly: job succeeded");
+    guarding.wait_for("snapshot-daily: job succeeded");
     guarding.wait_for("snapshot-missed: job succeeded");
     guarding.stop();
     for store in &stores {
         let kept = records::since(store, Some("prod"), Timestamp::UNIX_EPOCH).unwrap();
         let of = |job: &str| kept.iter().filter(|it| it.job == job).count();
-        assert_eq!((of(monthly), of("snapshot-yearly")), (2, 1), "{kept:#?}");
+        assert_eq!((of(daily), of("snapshot-yearly")), (2, 1), "{kept:#?}");
     }
     assert!(!Path::new(&place.path("yearly.db")).exists());
 }

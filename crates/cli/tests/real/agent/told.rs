@@ -140,13 +140,13 @@ fn reloads_only_valid_configuration() {
     let address = agent.address();
     agent.wait_for("snapshot-one: job succeeded");
     place.configure("agent", &cluster, "", &job("two").replace("schedule", "shedule"));
-    agent.signal("-HUP");
+    agent.reload(&config);
     let line = agent.wait_for("cannot reload the configuration");
     assert!(line.contains("did you mean schedule?"), "{line}");
     Guarding::wait_for_metric(&address, "rekindle_config_good 0");
     agent.wait_for("snapshot-one: job succeeded");
     place.configure("agent", &cluster, "", &job("two"));
-    agent.signal("-HUP");
+    agent.reload(&config);
     agent.wait_for("snapshot-two: job succeeded");
     Guarding::wait_for_metric(&address, "rekindle_config_good 1");
     agent.stop();
@@ -177,7 +177,7 @@ fn cluster_startup_failure_does_not_affect_others() {
     let endpoints = cluster.client_urls().join(", ");
     let other = format!("- name: other\n  endpoints: [{endpoints}]\n{}", job("two"));
     place.configure("agent", &cluster, "", &(job("one") + &other));
-    agent.signal("-HUP");
+    agent.reload(&config);
     let line = agent.wait_for("NotGuarded");
     assert!(line.contains("creating") && line.contains("clusters/other"), "{line}");
     agent.wait_for("snapshot-one: job succeeded");
