@@ -1,14 +1,15 @@
 //! What Rekindle, its manual and other tools print is accepted as input.
 
-use crate::harness::{BINARY, CleanEnv, bare, done, endpoints, exits, failed};
-use rekindle_testkit::Version;
+use crate::harness::{BINARY, CleanEnv, DEADLINE, bare, done, endpoints, exits, failed};
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use rekindle_testkit::stores::Minio;
+use rekindle_testkit::{Version, poll_again};
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
+use std::time::Instant;
 
 /// A cluster, and a working directory with an archive named `archive`.
 struct Scene {
@@ -102,10 +103,17 @@ fn an_unknown_name_is_not_called_a_time() {
 fn the_output_of_date_selects_a_restore_point() {
     let scene = Scene::new();
     scene.save("first");
+    // Most formats have whole seconds. A time without a year must be in the past.
+    let second = jiff::Timestamp::now().as_second() + 1;
+    let deadline = Instant::now() + DEADLINE;
+    while jiff::Timestamp::now().as_second() < second {
+        assert!(poll_again(deadline));
+    }
+
     // The last two are the formats of journalctl.
     for format in ["--", "-R", "-Ins", "+%a %b %e %r %Z %Y", "+%b %d %T", "+%FT%T%z"] {
         let mut date = Command::new("date");
-        date.env("LC_ALL", "C").env("TZ", "UTC").args(["-d", "1 minute", format]);
+        date.env("LC_ALL", "C").env("TZ", "UTC").args(["-d", &format!("@{second}"), format]);
         let source = format!("archive@{}", done(date).trim_end());
         done(scene.command(&["keys", &source]).env("TZ", "UTC"));
     }

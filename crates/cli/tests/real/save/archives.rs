@@ -6,6 +6,7 @@ use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -274,7 +275,9 @@ fn prune_deletes_old_points_after_confirmation() {
     let daily = ["prune", "--keep-daily=7", "--pitr-window=0"];
     assert_eq!(prune(&daily).0, 0, "the older backup is the newest verified one");
     done(archive(&["verify", "--level=proven"], &place));
-    assert_eq!(prune(&daily).0, 1);
+    let day = |point: &Value| point["time"].as_str().unwrap().split_once('T').unwrap().0.to_owned();
+    let days: BTreeSet<_> = listed(&place).iter().map(day).collect();
+    assert_eq!(prune(&daily).0, 2 - days.len());
     let told = failed(2, archive(&["prune", "--keep-within=soon"], &place).arg("--yes"));
     assert!(told.contains("invalid duration"), "{told}");
 }

@@ -1,6 +1,7 @@
 //! Snapshots of every version, and which member they come from.
 
 use crate::harness::{Printed, bare, done, endpoints, exits, failed};
+use crate::save::cleanup::files_in;
 use crate::save::command::Target;
 use rekindle_client::{Alarm, AlarmKind, Client, Config, Member};
 use rekindle_testkit::Version;
@@ -226,15 +227,19 @@ fn expands_date_pattern_and_creates_directories() {
         command.arg("save").arg(daily.join("etcd-%Y.db"));
         exits(0, command.arg(format!("--endpoints={}", endpoints(&cluster)))).stderr
     };
+    let current_name = || jiff::Timestamp::now().strftime("etcd-%Y.db").to_string();
+    let name_at_start = current_name();
     let told = save();
     let made: Vec<_> =
         told.lines().filter_map(|line| line.strip_prefix("created directory ")).collect();
     let etcd = target.dir().join("etcd");
     assert_eq!(made, [etcd.to_str().unwrap(), daily.to_str().unwrap()], "{told}");
     assert!(!save().contains("created directory"));
-    let found: Vec<_> = fs::read_dir(&daily).unwrap().collect();
-    let name = found[0].as_ref().unwrap().file_name().into_string().unwrap();
-    assert!(name.starts_with("etcd-20") && found.len() == 1, "{name}");
+
+    // The two names differ only if a year has ended meanwhile.
+    let expected = [name_at_start, current_name()].map(|name| daily.join(name));
+    let found = files_in(&daily);
+    assert!(!found.is_empty() && found.iter().all(|path| expected.contains(path)), "{found:?}");
 }
 
 /// Writes a kubeadm-style manifest for the test cluster.
