@@ -1,16 +1,19 @@
 //! Snapshots of every version, and which member they come from.
 
-use crate::harness::{Printed, bare, done, endpoints, exits, failed};
+use crate::harness::{DEADLINE, Printed, bare, done, endpoints, exits, failed};
 use crate::save::cleanup::files_in;
 use crate::save::command::Target;
 use rekindle_client::{Alarm, AlarmKind, Client, Config, Member};
-use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER, etcdutl};
+use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Instant;
 
 fn write_some_keys(cluster: &Cluster) {
     for key in ["a", "b", "c", "a"] {
@@ -180,6 +183,25 @@ fn skips_corrupt_follower() {
     }
 }
 
+/// Waits until a new cluster has recorded its version, which is the last raft entry that it adds by itself.
+fn wait_for_cluster_version(cluster: &Cluster) {
+    let address = cluster.member(0).client_url().trim_start_matches("http://");
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        let mut stream = TcpStream::connect(address).unwrap();
+        write!(stream, "GET /version HTTP/1.0\r\n\r\n").unwrap();
+        let reply = std::io::read_to_string(stream).unwrap();
+
+        let versions: Value =
+            serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap();
+        let minor = |key: &str| versions[key].as_str().unwrap().split('.').nth(1);
+        if minor("etcdcluster") == minor("etcdserver") {
+            return;
+        }
+        assert!(poll_again(deadline), "{versions}");
+    }
+}
+
 #[test]
 fn nothing_is_written_to_the_cluster() {
     for version in Version::ALL {
@@ -187,14 +209,11 @@ fn nothing_is_written_to_the_cluster() {
         write_some_keys(&cluster);
         let target = Target::new();
         let index = || call(&cluster, async |client| client.members()[0].status().await).raft_index;
-        // A new cluster occasionally writes on its own, so retry. A save that writes would advance
-        // the index every time.
-        let stays = (0..5).any(|_| {
-            let before = index();
-            done(target.save(&endpoints(&cluster)));
-            before == index()
-        });
-        assert!(stays, "{version}");
+        wait_for_cluster_version(&cluster);
+
+        let before = index();
+        done(target.save(&endpoints(&cluster)));
+        assert_eq!(index(), before, "{version}");
     }
 }
 
