@@ -195,6 +195,6 @@ fn needs_sshd_the_new_host_joins_with_the_password_of_the_command() {
     // The stand-in for the API server cannot log in to etcd, so the later steps cannot succeed.
     let replace = replace_args("cp2", &new);
     first.run(&format!("setsid -f rekindle {replace} --user=root:password >/var/log/replace 2>&1"));
-    first.wait_for("grep -q 'checking the API servers' /var/log/replace");
+    new.wait_for("grep -q '\"restored\"' /var/lib/rekindle-rebuild.json");
     check_cluster(&[&first, &new, &third], &first.records(DATA));
 }

@@ -7,17 +7,22 @@ import { json } from "node:stream/consumers";
 
 const pki = (name) => readFileSync(`/etc/kubernetes/pki/${name}`);
 const pair = (stem) => ({ cert: pki(`${stem}.crt`), key: pki(`${stem}.key`) });
-const client = { method: "POST", ca: pki("etcd/ca.crt"), ...pair("apiserver-etcd-client") };
+const client = { ca: pki("etcd/ca.crt"), ...pair("apiserver-etcd-client") };
 
-async function etcd(method, body) {
+async function callEtcd(method, path, body) {
   const response = await new Promise((resolve, reject) => {
-    const call = request(`https://127.0.0.1:2379/v3/kv/${method}`, client, resolve);
+    const call = request(`https://127.0.0.1:2379${path}`, { method, ...client }, resolve);
     call.on("error", reject).end(JSON.stringify(body));
   });
   const reply = await json(response);
-  if (response.statusCode !== 200) throw new Error(reply.message);
+  if (response.statusCode !== 200) throw new Error(reply.message ?? reply.reason);
   return reply;
 }
+
+const etcd = (method, body) => callEtcd("POST", `/v3/kv/${method}`, body);
+
+// etcd's JSON gateway cannot log in with a certificate, as a real API server does. This linearizable read needs no login.
+const readiness = () => callEtcd("GET", "/health?exclude=NOSPACE").then(() => "ok");
 
 function keyOf(kind, namespace, name) {
   const resource = kind.toLowerCase().replace(/s?$/, "s");
@@ -100,7 +105,7 @@ async function run({ words: [verb, ...objects], flags, file }) {
 
 const server = createServer(pair("apiserver"), async (call, response) => {
   try {
-    response.end(call.url === "/" ? await run(await json(call)) : await read("/").then(() => "ok"));
+    response.end(call.url === "/" ? await run(await json(call)) : await readiness());
   } catch (error) {
     response.writeHead(500).end(`Error from server: ${error.message}\n`);
   }
