@@ -51,8 +51,8 @@ fn minutes_ago(number: i64) -> Timestamp {
 }
 
 fn cluster() -> ClusterState {
-    let yaml = "clusters:\n- {name: prod, endpoints: ['h:1'], archives: [{place: /backup, prune: {}}], \
-         healthCheck: {enabled: false}}\n";
+    let yaml =
+        "clusters:\n- {name: prod, endpoints: ['h:1'], archives: [{place: /backup, prune: {}}]}\n";
     let cluster = Config::parse(yaml).unwrap().clusters.remove(0);
     let base = |number: i64| BasePoint {
         id: number.unsigned_abs(),
@@ -67,6 +67,7 @@ fn cluster() -> ClusterState {
     let points = Some((now(), Arc::new(points)));
     let holding = ArchiveListing { points, ..ArchiveListing::default() };
     let mut state = ClusterState { cluster: Some(Arc::new(cluster)), ..ClusterState::default() };
+    state.health.observe_healthy(now());
     state.listings.insert("/backup".to_owned(), holding);
     state.checks.entry("/backup".to_owned()).or_default().read_at = Some(now());
     for job in ["drill-main", "prune-main"] {

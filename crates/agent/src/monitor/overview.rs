@@ -432,14 +432,15 @@ mod tests {
     }
 
     fn state() -> ClusterState {
-        let yaml = "clusters:\n- {name: a, endpoints: ['h:1'], archives: [{place: /a}], \
-                    healthCheck: {enabled: false}}\n";
+        let yaml = "clusters:\n- {name: a, endpoints: ['h:1'], archives: [{place: /a}]}\n";
         let cluster = Config::parse(yaml).unwrap().clusters.remove(0);
-        ClusterState {
+        let mut state = ClusterState {
             cluster: Some(Arc::new(cluster)),
             capture: Some(CaptureState::new(at(0))),
             ..ClusterState::default()
-        }
+        };
+        state.health.observe_healthy(at(90));
+        state
     }
 
     #[test]
@@ -524,6 +525,21 @@ mod tests {
         broken.listings.get_mut("/a").unwrap().incomplete_since = Some(at(50));
         let old = "Only restorable up to 1970-01-12 13:46:41 UTC.";
         check(&broken, &[], 301, (Standing::Urgent, old));
+    }
+
+    #[test]
+    fn good_backups_are_healthy_only_with_a_recent_health_check() {
+        let cases = [
+            (Some(at(90)), Standing::Well),
+            (Some(at(-3600)), Standing::Begins),
+            (None, Standing::Begins),
+        ];
+        for (checked_at, want) in cases {
+            let mut state = written();
+            state.health.checked_at = checked_at;
+            let view = view("a", &state, &AgentState::new(at(0)), at(100));
+            assert_eq!(view.standing, want, "{checked_at:?}");
+        }
     }
 
     #[test]
