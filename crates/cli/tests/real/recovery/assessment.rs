@@ -104,17 +104,33 @@ fn no_input_that_fails_hangs_or_is_unreadable_gives_a_green_verdict() {
     let requests = requests.lock().unwrap().clone();
     assert!(requests.len() > 5, "{requests:?}");
     let mut dropped = Vec::new();
-    // The copies of the small files matter only if an original is missing.
-    for line in requests.into_iter().filter(|line| !line.contains("copies")) {
+    for line in &requests {
         let rejected = line.clone();
         server
             .proxy()
             .reject(move |it| it.starts_with(&rejected).then_some((400, "InvalidRequest")));
         dropped.extend(
-            COMMANDS.iter().filter(|it| assess(&scene, it).0 == 0).map(|it| (it, line.clone())),
+            COMMANDS.into_iter().filter(|it| assess(&scene, it).0 == 0).map(|it| (it, line)),
         );
     }
-    assert_eq!(dropped, []);
+
+    // No answer depends on the copies of the small files while the originals exist.
+    let listing = requests.iter().find(|line| line.contains("copies")).unwrap();
+    assert_eq!(dropped, COMMANDS.map(|command| (command, listing)));
+    server.proxy().reject(|it| it.contains("copies").then_some((400, "InvalidRequest")));
+    done(on_m0(&scene, &["restore", "@latest", "--data-dir", &scene.path("restored")]));
+
+    // Without an original, the answer depends on that listing.
+    let missing =
+        |request: &str| request.contains("/etcd/archive.json").then_some((404, "NoSuchKey"));
+    server.proxy().reject(missing);
+    assert_eq!(assess(&scene, "check").1["assessment"]["readable"]["answer"], "passed");
+    server
+        .proxy()
+        .reject(move |it| missing(it).or(it.contains("copies").then_some((400, "InvalidRequest"))));
+    assert_not_green("a missing original and no listing of its copies", &COMMANDS);
+
+    // The storage hangs.
     server.proxy().reject(|_| None);
     server.proxy().delay(Duration::from_secs(30));
     assert_eq!(assess(&scene, "check").0, 5);
