@@ -516,7 +516,12 @@ fn replace_refuses_beside_stale_member_entries_and_a_recovery_removes_them() {
     scene.hosts.take_down(0, Host::lose);
     let refusal = exits(4, on_m0(&scene, &["replace", "--yes", "-w=json"])).stderr;
     let refusal: Value = refusal.lines().find_map(|it| serde_json::from_str(it).ok()).unwrap();
-    follow(&scene, &refusal, "recover");
+    let report = assess(&scene, "doctor").1;
+    // The refusal also suggests `check`, for the diagnosis that `doctor` has already given.
+    let mut repairs = suggestions(&refusal);
+    repairs.retain(|argv| argv[1] != "check");
+    assert_eq!(repairs, suggestions(&report), "{refusal:#} {report:#}");
+    follow(&scene, &report, "recover");
     assert_eq!(scene.hosts.voters().len(), 3);
     assert_eq!(scene.hosts.etcdctl(&["get", "/upgrade", "--print-value-only"]).trim(), "m2");
 }
