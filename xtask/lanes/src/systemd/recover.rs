@@ -12,7 +12,7 @@ const UNIT: &str = "etcd.service";
 const DATA_DIR: &str = "/var/lib/etcd";
 const BACKUP: &str = "/backup/member.db";
 const SETTINGS: &str = "/etc/systemd/system/etcd.service.d/zzz-rekindle.conf";
-/// The archive that is added to each host's configuration for the point-in-time recovery.
+/// The archive in each host's configuration.
 const ARCHIVE: &str = "/backup/units";
 /// The stand-in for ssh, and the user that the members of the three-member cluster run as.
 const SSH: &str = "/usr/local/bin/ssh";
@@ -50,8 +50,9 @@ impl Trial {
         self.put(&site, KEPT..KEPT + LOST)?;
         self.nobody_starts_what_is_fenced(&site)?;
         ensure!(self.count(&site)? == KEPT + LOST, "keys were lost when the fence was removed");
-        // No scheduled backup exists, so `doctor` may exit with 10.
-        for line in [CHECK.to_owned(), journal, format!("{doctor} || test $? = 10")] {
+        // The configured archive does not exist, so the cluster is degraded. That must not block a recovery.
+        let degraded = |line: &str| format!("{line}; test $? = 10");
+        for line in [degraded(CHECK), journal, degraded(&doctor)] {
             let printed = self.typed(&site, &line)?;
             ensure!(!printed.is_empty(), "`{line}` printed nothing");
         }
@@ -137,8 +138,6 @@ impl Trial {
         let ([first, other, _], [plan, back, undo]) = (sites, lines);
         self.machine.run(&["rekindle", "archive", "init", ARCHIVE, "--unencrypted"])?;
         self.machine.run(&["rekindle", "save", ARCHIVE, "--endpoints", &first.endpoint()])?;
-        let add = format!("echo '  archives: [{{url: {ARCHIVE}}}]' | tee -a /etc/rekindle/m?.yaml");
-        self.machine.run(&["sh", "-ec", &add])?;
         let now = self.machine.run(&["date", "--utc", "+%Y-%m-%dT%H:%M:%S.%3NZ"])?;
         let [plan, back] = [plan, back].map(|line| line.replace(runbooks::TIME, now.trim()));
         self.put(first, KEPT..KEPT + LOST)?;
@@ -255,7 +254,7 @@ impl Trial {
     fn configure_host(&self, site: &Site, all: &[Site], data: &str, unit: &str) -> Result<()> {
         let config = format!(
             "clusters:\n- name: units\n  endpoints: [{}]\n  member: {{name: {}, peerUrls: ['{}'], dataDir: {data}, unit: {unit}}}\n  \
-             snapshots: [{{name: daily, schedule: '@daily', to: [/backup/daily.db]}}]\n",
+             archives: [{{place: {ARCHIVE}}}]\n",
             all.iter().map(Site::endpoint).collect::<Vec<_>>().join(", "),
             site.name,
             site.peer_url(),

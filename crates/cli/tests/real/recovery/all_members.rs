@@ -44,6 +44,32 @@ fn other_hosts_need_neither_the_archive_nor_its_key() {
     scene.has(5);
 }
 
+/// The archive's disk can be lost together with etcd's.
+#[test]
+fn a_missing_archive_blocks_no_recovery_from_other_data() {
+    let scene = Scene::new(3);
+    let (snapshot, config) = (scene.path("snapshot.db"), scene.path("m0.yaml"));
+    scene.fill(0, 5);
+    done(["save", &snapshot, "--endpoints", &scene.hosts.endpoints()]);
+    scene.fill(5, 8);
+    fs::remove_dir_all(scene.path("archive")).unwrap();
+    for command in ["check", "doctor"] {
+        exits(10, [command, "--config", &config]);
+    }
+
+    scene.hosts.take_down(0, Host::lose);
+    done(["replace", "--yes", "--config", &config]);
+    scene.has(8);
+
+    scene.hosts.iter().for_each(Host::end);
+    done(recover(&scene, &["--all-members", &snapshot]));
+    scene.has(8);
+
+    scene.hosts.iter().for_each(Host::lose);
+    done(recover(&scene, &["--all-members", &snapshot]));
+    scene.has(5);
+}
+
 #[test]
 fn starts_and_replaces_members_without_a_restore() {
     let scene = Scene::new(3);
