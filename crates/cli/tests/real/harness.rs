@@ -1,6 +1,8 @@
 //! Runs the binary under test, in the foreground or in the background.
 
+use rekindle_protocol::exit::Code;
 use rekindle_testkit::etcd::Cluster;
+use rekindle_testkit::poll_again;
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Write};
 use std::iter::{Chain, Skip};
@@ -142,6 +144,21 @@ pub fn done(invocation: impl Invocation) -> String {
 #[track_caller]
 pub fn failed(code: i32, invocation: impl Invocation) -> String {
     exits(code, invocation).stderr
+}
+
+/// Waits until a command that reads a backup succeeds. Only "not found" means that the backup is still
+/// being written. Any other failure fails the test, even if it would pass.
+#[track_caller]
+pub fn wait_until_found(command: impl Fn() -> Command) {
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        let (description, output) = command().execute();
+        if output.status.success() {
+            return;
+        }
+        let is_missing = output.status.code() == Some(Code::NotFound as i32);
+        assert!(is_missing && poll_again(deadline), "{description}\n{}", told(&output));
+    }
 }
 
 /// A command's exit status and all its output.

@@ -1,11 +1,10 @@
 //! Advertised and remembered URLs are used only if the expected member answers there.
 
 use crate::agent::harness::{Guarding, Place};
-use crate::harness::{DEADLINE, done, rekindle, told};
+use crate::harness::{done, rekindle, told, wait_until_found};
+use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Member, Members, Site, Sites};
-use rekindle_testkit::{Version, poll_again};
 use serde_json::{Value, json};
-use std::time::Instant;
 
 /// Writes a configuration with one endpoint, and returns its path.
 fn configure(place: &Place, endpoint: &str) -> String {
@@ -150,11 +149,7 @@ fn remembered_members_are_used_while_the_only_endpoint_is_down() {
     let mut agent = Guarding::start(config.as_ref());
     Guarding::wait_for_metric(&agent.address(), &serving(2));
     agent.wait_for("MemberUnwell m0 Down");
-    let archived = || rekindle(["get", &place.path("archive"), "/owner"]).output().unwrap();
-    let deadline = Instant::now() + DEADLINE;
-    while !archived().status.success() {
-        assert!(poll_again(deadline), "capture did not resume");
-    }
+    wait_until_found(|| rekindle(["get", &place.path("archive"), "/owner"]));
     let printed = agent.stop();
     assert!(!printed.iter().any(|line| line.contains("NoQuorum")), "{printed:#?}");
     let (code, checked) = run(&["check", "--config", &config]);

@@ -2,7 +2,7 @@
 //! all disks are lost, and `recover` restores the cluster to a chosen second.
 //! `cargo xtask stores` runs these tests against SeaweedFS and Ceph.
 
-use crate::harness::{BINARY, Background, done};
+use crate::harness::{BINARY, Background, done, wait_until_found};
 use crate::stores::command::{endpoint, with_bucket};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::{Client, Compaction, Config, Keys, Put};
@@ -100,10 +100,7 @@ impl Deployment {
 
     fn wait_until_archived(&self, revision: i64) {
         let point = format!("{}@{revision}", self.archive());
-        let deadline = Instant::now() + Duration::from_secs(90);
-        while !self.command(&["hashkv", &point]).output().unwrap().status.success() {
-            assert!(poll_again(deadline), "revision {revision} did not reach the archive");
-        }
+        wait_until_found(|| self.command(&["hashkv", &point]));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Storage without conditional writes. `cargo xtask stores` runs the first test against Garage.
 
-use crate::harness::{Background, done, exits, failed};
+use crate::harness::{Background, done, exits, failed, wait_until_found};
 use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
@@ -48,9 +48,7 @@ fn one_capture_writes_and_can_move_to_another_host() {
     let deadline = Instant::now() + Duration::from_secs(90);
     let archive_a_change = || {
         let point = format!("{archive}@{}", put());
-        while !command(&bucket, &["hashkv", &point]).output().unwrap().status.success() {
-            assert!(poll_again(deadline), "{point} did not reach the archive");
-        }
+        wait_until_found(|| command(&bucket, &["hashkv", &point]));
         point
     };
     let mut first = capture("first");

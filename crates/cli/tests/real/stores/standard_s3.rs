@@ -1,15 +1,14 @@
 //! Archives and snapshots on an S3 server without vendor headers. `cargo xtask stores` runs these tests against
 //! SeaweedFS and Ceph.
 
-use crate::harness::{Background, done, failed};
+use crate::harness::{Background, done, failed, wait_until_found};
 use crate::restore::command::KEEP_REVISION;
 use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
+use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
-use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 fn json(command: &mut Command) -> Value {
     serde_json::from_str(&done(command.arg("-w=json"))).unwrap()
@@ -50,11 +49,7 @@ pub fn check_encrypted_archive(bucket: &Bucket, signed: bool) {
     // Capture may store the first of these in a base backup. The second one is in the change log.
     for revision in ["4", "5"] {
         cluster.etcdctl(["put", "a", revision]);
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while !reader(&["hashkv", &format!("{url}@{revision}")]).output().unwrap().status.success()
-        {
-            assert!(poll_again(deadline), "revision {revision} did not reach the archive");
-        }
+        wait_until_found(|| reader(&["hashkv", &format!("{url}@{revision}")]));
     }
     drop(capture);
     let live_hash = cluster.etcdctl_json(["endpoint", "hashkv"])[0]["HashKV"]["hash"].clone();

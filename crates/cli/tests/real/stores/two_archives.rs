@@ -3,15 +3,14 @@
 use super::expiry::{ARCHIVE, Scene};
 use crate::agent::harness::Guarding;
 use crate::agent::protection::wait_until;
-use crate::harness::{DEADLINE, done, exits, rekindle};
+use crate::harness::{done, exits, rekindle, wait_until_found};
 use crate::save::cleanup::{delete, files_in};
 use rekindle_protocol::exit::Code;
+use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
-use rekindle_testkit::{Version, poll_again};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
 
 const RESTORE: [&str; 3] = ["--data-dir=restored", "--allow-live-peers", "--yes"];
 
@@ -174,10 +173,8 @@ fn undo_uses_the_archive_without_a_gap() {
     let write = |words: &[&str]| {
         let revision = scene.cluster.etcdctl_json(words)["header"]["revision"].take();
         for archive in [&first, &second] {
-            let (point, deadline) = (format!("{archive}@{revision}"), Instant::now() + DEADLINE);
-            while !scene.configured(&["keys", &point]).output().unwrap().status.success() {
-                assert!(poll_again(deadline), "{point} is not archived");
-            }
+            let point = format!("{archive}@{revision}");
+            wait_until_found(|| scene.configured(&["keys", &point]));
         }
         revision.as_i64().unwrap()
     };

@@ -1,16 +1,15 @@
 //! An archive in a locked bucket survives the deletion and overwriting of all its objects.
 //! `cargo xtask stores` also runs this test against SeaweedFS and Ceph.
 
-use crate::harness::{Background, done, failed};
+use crate::harness::{Background, done, failed, wait_until_found};
 use crate::restore::command::KEEP_REVISION;
 use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use crate::stores::main_job::choose_a_second;
+use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
-use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 const ARCHIVE: &str = "s3://locked/etcd";
 const LOCK: &str = "--object-lock=1d";
@@ -55,11 +54,8 @@ impl Setup {
     /// Creates a revision, and returns the cluster's HashKV when the archive has that revision.
     fn write(&self, revision: &str) -> Value {
         self.cluster.etcdctl(["put", "a", revision]);
-        let (point, deadline) =
-            (format!("{ARCHIVE}@{revision}"), Instant::now() + Duration::from_secs(60));
-        while !self.reader(&["hashkv", &point]).output().unwrap().status.success() {
-            assert!(poll_again(deadline), "revision {revision} did not reach the archive");
-        }
+        let point = format!("{ARCHIVE}@{revision}");
+        wait_until_found(|| self.reader(&["hashkv", &point]));
         self.cluster.etcdctl_json(["endpoint", "hashkv"])[0]["HashKV"]["hash"].clone()
     }
 
