@@ -1,7 +1,7 @@
 //! Sums up a diagnosis in one line, and chooses the finding to act on first.
 
 use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember, Severity};
-use crate::remedy::{check_silent_members, recover_cluster};
+use crate::remedy::{check_silent_members, recover_cluster, renew_member_list};
 use crate::share::{IS, share_with_verb};
 use rekindle_protocol::assessment::Question;
 
@@ -50,6 +50,8 @@ pub(crate) fn conclude(
     is_only_member: bool,
     unknown: Option<Question>,
 ) -> Verdict {
+    avoid_replacement_beside_stale_entries(findings);
+
     let state = describe_cluster(observed, is_only_member);
     let is_noted =
         |it: &Finding| it.kind == FindingKind::UnfinishedRebuild && it.severity != Severity::Urgent;
@@ -80,6 +82,28 @@ pub(crate) fn conclude(
         }
     }
     Verdict { summary, cause: Some(cause) }
+}
+
+/// The planner replaces no member while the member list has stale entries. A member without usable
+/// data then needs the recovery that writes a new list, from a member that is available.
+fn avoid_replacement_beside_stale_entries(findings: &mut [Finding]) {
+    let stale = findings.iter().find(|finding| finding.remedy == renew_member_list());
+    let Some(source) = stale.and_then(|finding| finding.subject.clone()) else { return };
+
+    for finding in findings {
+        let is_loss = describe_loss(finding).is_some();
+        if is_loss {
+            finding.remedy = remedy![
+                "do not start etcd on this host. Check that etcd's disk is mounted. If it is, \
+                 stale entries prevent a replacement: ",
+                renew_member_list()
+            ];
+        }
+        // A member that is down gets the same remedy.
+        if is_loss || finding.kind == FindingKind::Down {
+            finding.subject = Some(source.clone());
+        }
+    }
 }
 
 impl Verdict {
