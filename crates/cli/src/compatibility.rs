@@ -67,7 +67,7 @@ fn breaking_changes(command: &Command, recorded: &str) -> Vec<String> {
 
 #[test]
 fn documented_commands_and_flags_are_accepted() {
-    let mut root = Args::command();
+    let mut root = <Args>::command();
     root.build();
     let mut found = Vec::new();
     for line in COMMAND_LINES.lines() {
@@ -112,5 +112,5 @@ fn released_exit_codes_keep_their_numbers() {
 fn reconfigure_accepts_the_earlier_flags_in_a_saved_unit() {
     let line = "rekindle reconfigure --initial-cluster m1=https://10.0.0.1:2380 \
                 --environment /run/etcd.env --allow-fresh --answer-within 5s --store-ca /ca.crt";
-    Args::try_parse_from(line.split(' ')).unwrap();
+    <Args>::try_parse_from(line.split(' ')).unwrap();
 }

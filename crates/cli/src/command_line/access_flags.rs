@@ -4,7 +4,7 @@
 use super::old_versions::is_withheld;
 use super::table::{Row, Trait};
 use super::tokens::{has_group, uses_connection_flags};
-use super::{definition, host_configs, short_form};
+use super::{definition_for, host_configs, short_form};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use rekindle_ops::access::arguments::{Arguments, Audience, ToArgs};
 use rekindle_ops::access::cluster::env_var;
@@ -79,7 +79,7 @@ impl InheritedFlags for AccessFlags {
         if self.connection.is_empty() && self.common.is_empty() {
             return Vec::new();
         }
-        let mut root = definition();
+        let mut root = definition_for(words);
         root.build();
         let mut target = &root;
         let mut names = Vec::new();

@@ -3,7 +3,7 @@
 //! `recover` and `reconfigure` restore with the same code, but accept only some of its flags. Advice
 //! that names one of the others must do so in an [`alternative`](rekindle_os::advice::alternative).
 
-use super::definition;
+use super::definition_for;
 use crate::commands::Command;
 use rekindle_ops::runtime::error::Failure;
 use rekindle_os::advice::Advice;
@@ -41,7 +41,7 @@ impl RejectedFlags {
     }
 
     fn list(&self) -> Vec<String> {
-        let root = definition();
+        let root = definition_for(&[self.command, "restore"]);
         let flags = |name| {
             let arguments =
                 root.find_subcommand(name).into_iter().flat_map(clap::Command::get_arguments);

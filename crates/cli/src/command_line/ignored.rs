@@ -74,6 +74,7 @@ pub(super) fn add_to(mut root: Command) -> Command {
                 .arg(rest)
         };
         root = match names.split_once(' ') {
+            Some((parent, _)) if root.find_subcommand(parent).is_none() => root,
             Some((parent, name)) => root.mut_subcommand(parent, |it| it.subcommand(foreign(name))),
             None => root.subcommand(foreign(names)),
         };

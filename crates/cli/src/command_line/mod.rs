@@ -14,15 +14,16 @@ mod table;
 mod tests;
 mod tokens;
 
-use crate::commands::Args;
+use crate::commands::{Args, with_commands};
 pub(crate) use access_flags::AccessFlags;
+use clap::error::ErrorKind;
 use clap::{Command, CommandFactory, FromArgMatches};
 pub(crate) use default_config::{host_configs, keep_in_advice};
 pub(crate) use foreign_advice::RejectedFlags;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
 use rekindle_ops::runtime::context::KeyPrecedence;
 use rekindle_ops::runtime::error::Failure;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use table::{Row, Trait};
 #[cfg(test)]
 pub(crate) use tests::check_syntax;
@@ -39,7 +40,12 @@ pub(crate) enum ParseError {
 
 /// The complete command line: the source of the full help, man pages and completions.
 pub(crate) fn definition() -> Command {
-    old_versions::hide_in_writers(help::add_to(Args::command()))
+    old_versions::hide_in_writers(help::add_to(<Args>::command()))
+}
+
+/// The part of [`definition`] that a command line of these words can reach, without the help.
+fn definition_for(words: &[impl AsRef<OsStr>]) -> Command {
+    with_commands(&Vec::from_iter(words.iter().filter_map(|word| word.as_ref().to_str())))
 }
 
 /// Changes every command below `parent`, whose own names are `path`. `change` also gets the names
@@ -75,7 +81,7 @@ fn parse_with(
 ) -> Result<(Args, AccessFlags), ParseError> {
     let wants_all = short_help::take_all_flag(&mut arguments);
     let parser = |root: Command| ignored::add_to(root).disable_help_subcommand(false);
-    let mut root = parser(definition());
+    let mut root = parser(definition_for(&arguments));
     let (mut config_note, mut several_archives) = (None, None);
     let mut key_precedence = KeyPrecedence::default();
     let arguments = match Invocation::scan(&root, &arguments) {
@@ -96,13 +102,17 @@ fn parse_with(
         }
         None => arguments,
     };
+
     let matches = root.try_get_matches_from_mut(&arguments).map_err(|error| {
-        // Shortening the help is slow, so it is done only if the help may be printed.
-        let short = (!wants_all).then(|| parser(short_help::shorten(definition())));
-        let shortened = short.and_then(|root| root.try_get_matches_from(&arguments).err());
-        ParseError::Clap(shortened.unwrap_or(error))
+        if error.kind() == ErrorKind::DisplayVersion {
+            return ParseError::Clap(error);
+        }
+        // The help and the usage errors need the complete definition.
+        let complete = if wants_all { definition() } else { short_help::shorten(definition()) };
+        ParseError::Clap(parser(complete).try_get_matches_from(&arguments).err().unwrap_or(error))
     })?;
-    let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
+
+    let args = <Args>::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
     let access_flags = AccessFlags::new(&root, &matches);
     Ok((
         Args { config_note, key_precedence, several_archives, ..args.map_err(ParseError::Clap)? },

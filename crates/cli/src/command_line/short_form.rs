@@ -3,7 +3,7 @@
 
 use super::default_config::CERTIFICATE_FLAGS;
 use super::tokens::Invocation;
-use super::{configured_archive, default_config, definition};
+use super::{configured_archive, default_config, definition_for};
 use clap::Command;
 use rekindle_ops::access::cluster::{EnvLookup, etcdctl_var};
 use rekindle_ops::runtime::configured;
@@ -31,7 +31,7 @@ pub(super) fn shorten(command: &ShellCommand, paths: &[&str], env: EnvLookup<'_>
     if !is_own || !paths.iter().any(|path| Path::new(path).exists()) {
         return command.clone();
     }
-    let root = definition();
+    let root = definition_for(&Vec::from_iter(full.iter().map(Argument::text)));
     let Some(wanted) = meaning(&root, &full, paths, env) else { return command.clone() };
     let is_set = |flag: &&str| etcdctl_var(env, &flag.to_uppercase()).is_some();
     let supplied = CERTIFICATE_FLAGS.into_iter().filter(is_set).chain(CONFIG_FLAGS);

@@ -38,6 +38,21 @@ fn check_same(line: &str, canonical: &str) {
 }
 
 #[test]
+fn a_command_line_defines_only_its_command_with_all_its_flags() {
+    for command in <Args>::command().get_subcommands() {
+        let root = definition_for(&["rekindle", "--debug", command.get_name(), "file"]);
+        let defined = Vec::from_iter(root.get_subcommands().map(|it| it.clone().display_order(0)));
+        assert_eq!(format!("{defined:?}"), format!("{:?}", [command.clone().display_order(0)]));
+    }
+}
+
+#[test]
+fn an_unknown_command_is_compared_with_all_commands() {
+    let error = check_syntax("rekindle recovr").unwrap_err();
+    assert!(error.contains("'recover'"), "{error}");
+}
+
+#[test]
 fn flags_may_come_before_the_command() {
     check_same("--endpoints a:1 -w json save f", "save f --endpoints a:1 -w json");
     check_same(

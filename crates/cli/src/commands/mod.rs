@@ -38,7 +38,7 @@ use auto_recovery::AutoRecoveryArgs;
 use browse::{DiffArgs, GetArgs, HistoryArgs, KeysArgs};
 use capture::CaptureArgs;
 use check::CheckArgs;
-use clap::{Args as ClapArgs, Parser, Subcommand};
+use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use convert::ConvertArgs;
 use defragment::DefragmentArgs;
@@ -74,7 +74,7 @@ use undo::UndoArgs;
     after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 corrupt data, 4 refused for \
                   safety, 5 temporary failure (try again), 6 not found, 130 interrupted."
 )]
-pub(crate) struct Args {
+pub(crate) struct Args<C: Subcommand = Command> {
     /// Agent configuration file. It supplies the endpoints, certificates, storage settings and keys
     /// that flags do not give. The archive argument can then be left out, or shortened to @POINT.
     /// [default: /etc/rekindle/config.yaml, for commands that repair or inspect its cluster or read its backups]
@@ -94,11 +94,40 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub log: crate::logging::LogArgs,
     #[command(subcommand)]
-    pub command: Command,
+    pub command: C,
 }
 
-#[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+/// Defines [`Command`], and [`with_commands`] for the same variants.
+macro_rules! commands {
+    ($($(#[$($attribute:tt)*])* $name:ident $(($($arguments:tt)*))?,)*) => {
+        #[derive(Debug, Subcommand)]
+        pub(crate) enum Command {
+            $($(#[$($attribute)*])* $name $(($($arguments)*))?,)*
+        }
+
+        /// The definition of [`Args`], with only the commands that one of `words` names. Defining
+        /// the flags of all commands would be most of the work of a short run.
+        pub(crate) fn with_commands(words: &[&str]) -> clap::Command {
+            #[derive(Subcommand)]
+            enum NoCommand {}
+
+            let mut root = Args::<NoCommand>::command();
+            $({
+                #[derive(Subcommand)]
+                #[allow(dead_code, reason = "the arguments are parsed into Command")]
+                enum OneCommand {
+                    $(#[$($attribute)*])* $name $(($($arguments)*))?,
+                }
+                if words.iter().any(|word| OneCommand::has_subcommand(word)) {
+                    root = OneCommand::augment_subcommands(root);
+                }
+            })*
+            root
+        }
+    };
+}
+
+commands! {
     Init(Box<SetupArgs>),
     Save(Box<SaveArgs>),
     Capture(Box<CaptureArgs>),
@@ -174,11 +203,10 @@ pub(crate) struct ManualArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn save_help_lists_every_variable() {
-        let mut command = Args::command();
+        let mut command = with_commands(&["save"]);
         let help = command.find_subcommand_mut("save").unwrap().render_help().to_string();
         let (source, _tests) =
             include_str!("../../../ops/src/access/cluster.rs").split_once("#[cfg(test)]").unwrap();

@@ -57,7 +57,7 @@ mod tests {
 
     fn parse(arguments: impl IntoIterator<Item = OsString>) -> HostStep {
         let line = ["rekindle", "on-host"].map(OsString::from).into_iter().chain(arguments);
-        let Command::OnHost(args) = Args::try_parse_from(line).unwrap().command else { panic!() };
+        let Command::OnHost(args) = <Args>::try_parse_from(line).unwrap().command else { panic!() };
         args.step
     }
 
