@@ -357,9 +357,16 @@ fn read_key_text(
     let failure = |error| Failure::io("reading", path, &error);
     let file = File::open(path).map_err(failure)?;
     check(&file)?;
+
     // Allocated once, because growing the buffer would leave part of the secret in freed memory.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_KEY_FILE_BYTES));
+    // All of it is erased, so it is no larger than the file. A pipe has no length.
+    let metadata = file.metadata().map_err(failure)?;
+    let has_length = metadata.is_file() && metadata.len() > 0;
+    let expected = if has_length { metadata.len() } else { u64::MAX };
+    let capacity = expected.min(MAX_KEY_FILE_BYTES as u64) as usize;
+    let mut bytes = Zeroizing::new(Vec::with_capacity(capacity));
     file.take(MAX_KEY_FILE_BYTES as u64).read_to_end(&mut bytes).map_err(failure)?;
+
     let text = std::str::from_utf8(&bytes)
         .map_err(|_| Failure::usage(format!("key file {} is not UTF-8 text", path.display())))?;
     Ok(Zeroizing::new(rekindle_os::text::without_bom(text).to_owned()))
