@@ -9,6 +9,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+/// A shell command with which a stand-in for ssh kills the coordinator that has started it. If another
+/// host's script was faster, the parent is the process that adopts orphans, and is left alone.
+pub const KILL_COORDINATOR: &str = "grep -qsx rekindle /proc/$PPID/comm && kill -9 $PPID";
+
 /// A shell that runs a printed line in `directory`, with `rekindle` and etcdctl in its `PATH`.
 pub fn pasted(line: &str, directory: &Path) -> Command {
     let etcdctl = Version::LATEST.binary("etcdctl");

@@ -1,7 +1,7 @@
 //! Tests of Ctrl-C during `recover`, and of a coordinator that dies.
 
 use crate::harness::{done, exits, failed, rekindle, told};
-use crate::recovery::harness::pasted;
+use crate::recovery::harness::{KILL_COORDINATOR, pasted};
 use crate::recovery::scene::Scene;
 use std::fs;
 use std::process::Command;
@@ -52,8 +52,9 @@ fn on_second_host(scene: &Scene, words: &[&str]) -> Command {
 pub(super) fn kill_at_open(scene: &Scene, host: &str, script: &str) {
     let failed = scene.path("failed");
     fs::write(&failed, "").unwrap();
-    let kill =
-        format!("until [ $(wc -l <{failed}) -ge 2 ]; do sleep 0.1; done; {script}; kill -9 $PPID");
+    let kill = format!(
+        "until [ $(wc -l <{failed}) -ge 2 ]; do sleep 0.1; done; {script}; {KILL_COORDINATOR}"
+    );
     let fail = format!("echo >>{failed}; exit 1");
     scene.instead("", "open", &format!("if [ $NAME = {host} ]; then {kill}; else {fail}; fi"));
 }

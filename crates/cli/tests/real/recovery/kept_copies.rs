@@ -2,7 +2,7 @@
 
 use crate::harness::{done, exits, failed, rekindle};
 use crate::recovery::all_members::advised;
-use crate::recovery::harness::pasted;
+use crate::recovery::harness::{KILL_COORDINATOR, pasted};
 use crate::recovery::outage::files_with;
 use crate::recovery::scene::Scene;
 use rekindle_testkit::etcd::Host;
@@ -65,7 +65,7 @@ fn the_next_recovery_restores_the_copy_of_a_source_that_has_died() {
 fn a_resume_without_the_source_restores_the_staged_copy() {
     let scene = only_m2_has_data();
     let archive = scene.path("archive");
-    scene.instead("m", "open", "kill -9 $PPID; exit 1");
+    scene.instead("m", "open", &format!("{KILL_COORDINATOR}; exit 1"));
     assert_eq!(scene.run(&[&archive, "--resume=r1"]).status.code(), None);
     after_staging(&scene, "true");
     fs::write(scene.path("dead"), "").unwrap();
@@ -93,7 +93,7 @@ fn the_copy_of_a_deleted_snapshot_is_ranked_by_the_revision_of_that_snapshot() {
     scene.fill(3, 5);
     scene.save();
     scene.hosts.host(0).lose();
-    scene.instead("m0", "open", "kill -9 $PPID; exit 1");
+    scene.instead("m0", "open", &format!("{KILL_COORDINATOR}; exit 1"));
     let bump = ["--bump-revision=1000000000", "--mark-compacted"];
     let killed = scene.run(&[&[&*snapshot, "--from=backup", "--resume=r1"][..], &bump].concat());
     assert_eq!(killed.status.code(), None);

@@ -2,7 +2,7 @@
 
 use crate::harness::{BINARY, done, failed, rekindle};
 
-use crate::recovery::harness::member;
+use crate::recovery::harness::{KILL_COORDINATOR, member};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use rekindle_testkit::{Version, poll_again};
@@ -111,7 +111,7 @@ fn a_bad_transfer_stops_no_member() {
 fn the_data_of_a_killed_recovery_is_deleted_by_its_rollback_or_by_the_next_recovery() {
     let scene = Scene::new(2).with_later_writes();
     let kill = |id: &str| {
-        log_steps(&scene, "*' on-host fence '*) kill -9 $PPID; exit 1;;");
+        log_steps(&scene, &format!("*' on-host fence '*) {KILL_COORDINATOR}; exit 1;;"));
         assert_eq!(scene.go_back(id).output().unwrap().status.code(), None);
         assert_eq!(files_with(&scene, &format!("staged-{id}")).len(), 2);
         fs::remove_file(scene.path("lie")).unwrap();
