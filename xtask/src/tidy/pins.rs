@@ -5,7 +5,7 @@ use super::project::Project;
 use crate::tools::{self, Pin, VERSIONS};
 
 /// Each entry is a tool, its directory in tools/go, and the modules that must have its version.
-/// etcd 3.4 is omitted, because its module is only a fallback and has a different patch release.
+/// etcd 3.4 and MinIO are omitted, because their modules are only fallbacks and have other releases.
 const MODULES: &[(&str, &str, &[&str])] = &[
     ("etcd-3.5", "etcd-3.5", ETCD),
     ("etcd-3.5-old", "etcd-3.5-old", ETCD),
@@ -13,7 +13,6 @@ const MODULES: &[(&str, &str, &[&str])] = &[
     ("etcd-3.7", "etcd-3.7", ETCD),
     ("bbolt", "bbolt", &["go.etcd.io/bbolt"]),
     ("bbolt", "oracle", &["go.etcd.io/bbolt"]),
-    ("minio", "minio", &["github.com/minio/minio"]),
     ("fake-gcs-server", "fake-gcs-server", &["github.com/fsouza/fake-gcs-server"]),
     ("promtool", "promtool", &["github.com/prometheus/prometheus"]),
     ("helm", "helm", &["helm.sh/helm/v4"]),
@@ -129,10 +128,9 @@ mod tests {
         let versions = format!(
             "etcd-3.5 3.6.16\netcd-3.5-old 3.6.16\netcd-3.6 3.6.16\netcd-3.7 3.6.16\n\
              bbolt 1.5.0\noracle {digest}\n\
-             minio 1.0.0\nfake-gcs-server 1.0.0\nazurite 3.37.0\npromtool 1.0.0\nhelm 1.0.0\n\
+             fake-gcs-server 1.0.0\nazurite 3.37.0\npromtool 1.0.0\nhelm 1.0.0\n\
              kubernetes-1.34 1.0.0\n"
         );
-        let minio = go_mod(&["github.com/minio/minio"], "1.0.0");
         let gcs = go_mod(&["github.com/fsouza/fake-gcs-server"], "1.0.0");
         let promtool = go_mod(&["github.com/prometheus/prometheus"], "1.0.0");
         let helm = go_mod(&["helm.sh/helm/v4"], "1.0.0");
@@ -146,7 +144,6 @@ mod tests {
             ("tools/go/bbolt/go.mod", &bolt),
             ("tools/go/oracle/go.mod", &bolt),
             ("tools/go/oracle/main.go", oracle),
-            ("tools/go/minio/go.mod", &minio),
             ("tools/go/fake-gcs-server/go.mod", &gcs),
             ("tools/go/promtool/go.mod", &promtool),
             ("tools/go/helm/go.mod", &helm),

@@ -82,7 +82,7 @@ const RECIPES: &[Recipe] = &[
         name: "minio",
         binaries: &["minio"],
         for_tests: true,
-        source: Source::Go(&["github.com/minio/minio"]),
+        source: Source::CondaOrGo { packages: &["minio-server"], go: &["github.com/minio/minio"] },
     },
     Recipe {
         name: "fake-gcs-server",
