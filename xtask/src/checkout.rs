@@ -92,22 +92,27 @@ pub fn build_unit_tests(library: &str) -> Result<PathBuf> {
     build_binary(build, library)
 }
 
-/// Runs a build with cargo's progress output visible, and returns the path of the binary `name`.
-fn build_binary(mut build: Command, name: &str) -> Result<PathBuf> {
-    build.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
-    let output = build.output().with_context(|| missing(&build))?;
+/// Runs a build with cargo's progress output visible, and returns cargo's JSON messages.
+pub(crate) fn build(cargo: &mut Command) -> Result<Vec<Value>> {
+    cargo.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
+    let output = cargo.output().with_context(|| missing(cargo))?;
     if !output.status.success() {
-        bail!("`{}` failed ({})", show(&build), output.status);
+        bail!("`{}` failed ({})", show(cargo), output.status);
     }
-    executable(&String::from_utf8_lossy(&output.stdout), name)
-        .with_context(|| format!("`{}` did not produce `{name}`", show(&build)))
+    let lines = output.stdout.split(|byte| *byte == b'\n');
+    Ok(lines.filter_map(|line| serde_json::from_slice(line).ok()).collect())
+}
+
+/// Runs a build, and returns the path of the binary `name`.
+fn build_binary(mut cargo: Command, name: &str) -> Result<PathBuf> {
+    executable(&build(&mut cargo)?, name)
+        .with_context(|| format!("`{}` did not produce `{name}`", show(&cargo)))
 }
 
 /// Finds the path of a binary in cargo's JSON messages.
-fn executable(messages: &str, name: &str) -> Option<PathBuf> {
+fn executable(messages: &[Value], name: &str) -> Option<PathBuf> {
     messages
-        .lines()
-        .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+        .iter()
         .filter(|message| message["target"]["name"] == name)
         .find_map(|message| message["executable"].as_str().map(PathBuf::from))
 }
@@ -155,6 +160,7 @@ mod tests {
         let messages = r#"{"reason":"compiler-artifact","target":{"name":"bytes"},"executable":null}
 {"reason":"compiler-artifact","target":{"name":"drain"},"executable":"/t/drain"}
 {"reason":"build-finished","success":true}"#;
+        let messages = &Vec::from_iter(messages.lines().map(|line| line.parse().unwrap()));
         assert_eq!(executable(messages, "drain"), Some("/t/drain".into()));
         assert_eq!(executable(messages, "bytes"), None);
     }

@@ -18,7 +18,7 @@ A failing seed repeats exactly. With --seeds 1, the story is printed even if the
 docs/internals/simulator.md.
 
   --first-seed N  The first seed (default 1)
-  --seeds N       Number of seeds (default: as many as `cargo xtask test` runs)",
+  --seeds N       Number of seeds (default: as many as `cargo xtask test --all` runs)",
     run,
 };
 
@@ -33,8 +33,13 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         variables.push((name, args.value()?.parse::<u32>()?.to_string()));
     }
     let mut test = Process::new(checkout::build_unit_tests("rekindle_recovery")?);
-    test.args(["engine::simulator::seeds_pass", "--exact", "--nocapture", "--quiet"])
-        .envs(variables);
+    test.args([
+        "engine::simulator::seeded_incidents_break_no_invariant",
+        "--exact",
+        "--nocapture",
+        "--quiet",
+    ])
+    .envs(variables);
     let status = test.status().with_context(|| checkout::missing(&test))?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

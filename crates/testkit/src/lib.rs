@@ -5,7 +5,6 @@
 //!
 //! No function sleeps for a fixed time. Each waits for a condition, up to a deadline.
 
-mod admission;
 pub mod certs;
 pub mod content;
 pub mod doubles;
@@ -16,6 +15,7 @@ pub mod node;
 pub mod oracle;
 mod ports;
 pub mod proxy;
+mod seeds;
 mod serving;
 pub mod sim_disk;
 pub mod stores;
@@ -23,8 +23,8 @@ mod tools;
 pub mod turns;
 pub mod watch_proxy;
 
-pub use admission::wait_for_admission;
 pub use ports::HeldPort;
+pub use seeds::seeds;
 use std::time::{Duration, Instant};
 pub use tools::{Version, tool};
 

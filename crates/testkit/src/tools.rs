@@ -61,8 +61,14 @@ impl fmt::Display for Version {
 /// The path of `binary` of the tool called `name` in `tools/versions`.
 ///
 /// # Panics
-/// When the tool is not pinned, or not in the cache.
+/// When the tool is not pinned, not in the cache, or not available to the running tier of tests.
 pub fn tool(name: &str, binary: &str) -> PathBuf {
+    // The cache may have more tools than a new machine installs for the first tier.
+    if let Ok(available) = env::var("REKINDLE_TEST_TOOLS") {
+        let is_available = available.split(',').any(|tool| tool == name);
+        assert!(is_available, "a test of the first tier cannot use {name}, only {available}");
+    }
+
     let path = cache_root().join(format!("{name}-{}", pinned(name))).join(binary);
     assert!(path.is_file(), "{} is missing: run `cargo xtask tools`", path.display());
     path

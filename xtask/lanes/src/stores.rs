@@ -26,7 +26,7 @@ pub const COMMAND: Command = Command {
     help: "
 Usage: cargo xtask stores [seaweedfs] [ceph] [garage] [mounts]
 
-Runs the tests that `cargo xtask test` runs against MinIO behind a proxy: every kind of request,
+Runs the tests that `cargo xtask test --all` runs against MinIO behind a proxy: every kind of request,
 encrypted and signed archives from save to prune, the recovery of a whole cluster, and the
 recovery of a deleted archive from a bucket with object lock.
 Garage has no conditional writes, so it runs the tests of single-writer mode and plain snapshots.

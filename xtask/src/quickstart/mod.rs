@@ -17,6 +17,7 @@ use serde_json::Value;
 use crate::background::Background;
 use crate::{Command, checkout};
 use cluster::{Cluster, SSH};
+pub(crate) use programs::PINNED_ETCD;
 use programs::Programs;
 use sandbox::{Printed, Sandbox};
 use transcript::{checked, excerpt, line_starting, step};

@@ -13,8 +13,8 @@ use crate::{checkout, tools};
 
 const SUPPORTED_ETCD: RangeInclusive<Release> = (3, 4)..=(3, 7);
 
-/// The entry in `tools/versions` that is used if `PATH` has no supported etcd.
-const PINNED_ETCD: &str = "etcd-3.6";
+/// The entry in `tools/versions` that is used if `PATH` has no supported etcd. Most tests use it too.
+pub const PINNED_ETCD: &str = "etcd-3.7";
 
 const GO_FOR_ETCD: Prerequisite = Prerequisite {
     advice: "put etcd 3.4 to 3.7 in PATH, or install Go 1.26 or newer (https://go.dev/dl) to build it",

@@ -1,65 +1,155 @@
-//! The test lanes and their time budgets.
+//! The lanes of both tiers, and their time budgets.
 
-use std::io::{BufRead, BufReader};
-use std::num::NonZero;
-use std::panic::resume_unwind;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
-use std::thread::{self, available_parallelism};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use serde_json::Value;
 
-use super::libtest::{self, Count};
-use super::needs::Exclusions;
+use super::catalog::{self, Test};
+use super::report::{Count, Remainder};
+use super::tier::{self, FIRST_TIER_TOOLS, Tier};
+use super::{libtest, needs, runner};
 use crate::{checkout, disasters, packages, protection, tools};
 
-/// One lane. `run` receives the test filters from the command line.
+/// One step of `cargo xtask test`.
 pub struct Lane {
     pub name: &'static str,
+    pub tier: Tier,
+    pub role: Role,
     pub budget: Duration,
     /// Fails with the reason if this machine cannot run the lane. The lane is then skipped.
     pub requires: fn() -> Result<()>,
-    pub run: fn(&[String]) -> Result<Count>,
+    pub run: fn(&Run) -> Result<Count>,
     /// The preceding lane, if both run at the same time because this one mostly waits.
     pub beside: Option<&'static str>,
 }
 
-const fn lane(name: &'static str, seconds: u64, run: fn(&[String]) -> Result<Count>) -> Lane {
+/// What a lane is for.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Role {
+    /// It provides what later lanes need. Its failure ends the run.
+    Setup,
+    /// It runs the tests that the filters select.
+    Tests,
+    /// It has no names to select, so a run with filters leaves it out.
+    Check,
+}
+
+const fn lane(
+    name: &'static str,
+    tier: Tier,
+    role: Role,
+    seconds: u64,
+    run: fn(&Run) -> Result<Count>,
+) -> Lane {
     let budget = Duration::from_secs(seconds);
-    Lane { name, budget, requires: || Ok(()), run, beside: None }
+    Lane { name, tier, role, budget, requires: || Ok(()), run, beside: None }
 }
 
 /// All lanes, in execution order.
 pub const LANES: &[Lane] = &[
-    lane("setup", 1200, setup),
-    lane("fmt", 20, fmt),
-    lane("clippy", 240, clippy),
+    lane("build", Tier::First, Role::Setup, 600, build),
+    lane("unit", Tier::First, Role::Tests, 300, unit),
+    lane("real", Tier::First, Role::Tests, 300, real),
+    lane("tools", Tier::Second, Role::Setup, 400, install_tools),
+    lane("fmt", Tier::Second, Role::Check, 20, fmt),
+    lane("clippy", Tier::Second, Role::Check, 300, clippy),
     Lane {
         requires: || packages::install(&[("shellcheck", "/usr/bin/shellcheck")]),
-        ..lane("shell", 20, shell)
+        ..lane("shell", Tier::Second, Role::Check, 20, shell)
     },
-    lane("unit", 260, unit),
-    lane("doc", 40, doc),
-    lane("real", 1000, real),
-    Lane { requires: disasters::machine_is_fit, beside: Some("real"), ..lane("seeds", 240, seeds) },
+    lane("doc", Tier::Second, Role::Check, 40, doc),
+    lane("rest", Tier::Second, Role::Tests, 1500, rest),
+    Lane {
+        requires: disasters::machine_is_fit,
+        beside: Some("rest"),
+        ..lane("seeds", Tier::Second, Role::Check, 300, seeds)
+    },
 ];
 
-fn setup(_: &[String]) -> Result<Count> {
-    tools::install_for_tests()?;
-    // The deployment tests bring up the loopback interface of their network namespaces.
-    // faketime simulates the days of the cleanup test.
-    // The manual's commands use jq.
-    packages::install(&[
-        ("iproute2", "/usr/sbin/ip"),
-        ("faketime", "/usr/bin/faketime"),
-        ("jq", "/usr/bin/jq"),
-    ])?;
-    must_succeed(cargo_test(&["--no-run", "--lib", "--bins", "--tests"]))
+/// What the lanes of one run share.
+pub struct Run {
+    filters: Vec<String>,
+    selected: OnceLock<Vec<Test>>,
 }
 
-fn fmt(_: &[String]) -> Result<Count> {
+impl Run {
+    pub fn new(filters: Vec<String>) -> Self {
+        Self { filters, selected: OnceLock::new() }
+    }
+
+    /// Returns the tests of both tiers that the filters select. The first call compiles them.
+    fn selected(&self) -> Result<&[Test]> {
+        if let Some(selected) = self.selected.get() {
+            return Ok(selected);
+        }
+        let mut tests = catalog::build_and_list()?;
+        tier::check_list(&tests)?;
+
+        if !self.filters.is_empty() {
+            tests.retain(|test| self.filters.iter().any(|text| test.to_string().contains(text)));
+        }
+        if tests.is_empty() {
+            bail!("no test's name contains {}", self.filters.join(" or "));
+        }
+        Ok(self.selected.get_or_init(|| tests))
+    }
+
+    fn tests_of(&self, tier: Tier) -> Result<Vec<Test>> {
+        Ok(self.selected()?.iter().filter(|test| tier.has(test)).cloned().collect())
+    }
+
+    /// Counts the selected tests of the second tier, if a lane has listed them.
+    pub fn remainder(&self) -> Option<Remainder> {
+        let second = self.selected.get()?.iter().filter(|test| Tier::Second.has(test));
+        let (seeded, others): (Vec<_>, Vec<_>) = second.partition(|test| Tier::First.has(test));
+        Some(Remainder { tests: others.len(), seeded_tests: seeded.len() })
+    }
+}
+
+fn build(run: &Run) -> Result<Count> {
+    run.selected()?;
+    Ok(Count::default())
+}
+
+fn unit(run: &Run) -> Result<Count> {
+    let mut tests = run.tests_of(Tier::First)?;
+    tests.retain(|test| !test.runs_real_servers());
+    Ok(run_possible(tests, Tier::First))
+}
+
+fn real(run: &Run) -> Result<Count> {
+    let mut tests = run.tests_of(Tier::First)?;
+    tests.retain(Test::runs_real_servers);
+    if !tests.is_empty() {
+        tools::install_named(&FIRST_TIER_TOOLS)?;
+        needs::install_iproute2()?;
+    }
+
+    Ok(run_possible(tests, Tier::First))
+}
+
+fn rest(run: &Run) -> Result<Count> {
+    Ok(run_possible(run.tests_of(Tier::Second)?, Tier::Second))
+}
+
+/// Runs the tests, and reports those that this machine cannot run as skipped.
+fn run_possible(mut tests: Vec<Test>, tier: Tier) -> Count {
+    let skipped = needs::skip_impossible(&mut tests);
+    Count { skipped, ..runner::run(tests, tier) }
+}
+
+fn install_tools(run: &Run) -> Result<Count> {
+    run.selected()?;
+    tools::install_for_tests()?;
+    needs::install_iproute2()?;
+    // faketime shifts the clocks of commands. The manual's commands use jq.
+    packages::install(&[("faketime", "/usr/bin/faketime"), ("jq", "/usr/bin/jq")])?;
+    Ok(Count::default())
+}
+
+fn fmt(_: &Run) -> Result<Count> {
     let mut cargo = checkout::cargo();
     cargo.args(["fmt", "--all", "--check"]);
     must_succeed(cargo)?;
@@ -73,7 +163,7 @@ fn fmt(_: &[String]) -> Result<Count> {
     Ok(Count::default())
 }
 
-fn clippy(_: &[String]) -> Result<Count> {
+fn clippy(_: &Run) -> Result<Count> {
     let mut cargo = checkout::cargo();
     cargo
         .args(["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])
@@ -88,7 +178,7 @@ fn clippy(_: &[String]) -> Result<Count> {
     must_succeed(oxlint)
 }
 
-fn shell(_: &[String]) -> Result<Count> {
+fn shell(_: &Run) -> Result<Count> {
     let mut find = Command::new("find");
     find.args(["crates", "dist", "xtask", "-name", "*.sh", "-exec"]);
     find.args(["shellcheck", "--severity=warning", ".ci/run", "{}", "+"])
@@ -96,47 +186,18 @@ fn shell(_: &[String]) -> Result<Count> {
     must_succeed(find)
 }
 
-/// Runs two test binaries at a time, because the last test of each leaves a core idle.
-fn unit(filters: &[String]) -> Result<Count> {
-    let targets = integration_tests()?.into_iter().filter(|name| !runs_real_servers(name));
-    let mut runs = vec![cargo_test(&["--lib"]), cargo_test(&["--bins"])];
-    runs.extend(targets.map(|target| cargo_test(&["--test", &target])));
-    let exclusions = Exclusions::for_unit_tests();
-    two_at_a_time(runs, |mut cargo| {
-        cargo.arg("--").args(filters);
-        count_possible_tests(cargo, &exclusions, Shown::ByBinary)
-    })
-}
+fn doc(_: &Run) -> Result<Count> {
+    let mut cargo = catalog::cargo_test();
+    cargo.args(["--doc", "--no-fail-fast"]).stderr(Stdio::inherit());
+    let output = cargo.output().with_context(|| checkout::missing(&cargo))?;
+    let printed = String::from_utf8_lossy(&output.stdout);
+    print!("{printed}");
 
-/// Runs the items in their order on two threads, and adds up the results.
-fn two_at_a_time<T: Send>(items: Vec<T>, run: impl Fn(T) -> Result<Count> + Sync) -> Result<Count> {
-    let queue = Mutex::new(items.into_iter());
-    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
-    let work = || -> Result<Count> { std::iter::from_fn(&next).map(&run).sum() };
-    thread::scope(|threads| {
-        let other = threads.spawn(work);
-        [work(), other.join().unwrap_or_else(|panic| resume_unwind(panic))].into_iter().sum()
-    })
-}
-
-fn doc(_: &[String]) -> Result<Count> {
-    count_tests(cargo_test(&["--doc"]), Shown::ByLine)
-}
-
-/// Runs the target `real`, which has most of the tests, beside the others.
-fn real(filters: &[String]) -> Result<Count> {
-    let mut targets = integration_tests()?;
-    targets.retain(|name| runs_real_servers(name));
-    let cores = available_parallelism().map_or(2, NonZero::get);
-    let exclusions = Exclusions::for_real_tests();
-    two_at_a_time(targets, |target| {
-        // The load decides how many of these threads run: see `crates/testkit/src/admission.rs`.
-        let (threads, shown) =
-            if target == "real" { (8 * cores, Shown::ByLine) } else { (cores, Shown::ByBinary) };
-        let mut cargo = cargo_test(&["--test", &target]);
-        cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
-        count_possible_tests(cargo, &exclusions, shown)
-    })
+    let count = libtest::count(&printed);
+    if !output.status.success() && count.failed == 0 {
+        bail!("`{}` failed ({})", checkout::show(&cargo), output.status);
+    }
+    Ok(count)
 }
 
 /// The seeds of the disaster test that every run includes: two lost members beside a learner, two
@@ -147,7 +208,7 @@ const DISASTER_SEEDS: &[&str] = &["4", "9", "22", "24"];
 /// stop at once.
 const PROTECTION_SEEDS: &[&str] = &["32"];
 
-fn seeds(_: &[String]) -> Result<Count> {
+fn seeds(_: &Run) -> Result<Count> {
     let rekindle = checkout::build_workspace("rekindle")?;
     let tests = [
         (disasters::command(&rekindle)?, DISASTER_SEEDS),
@@ -169,39 +230,6 @@ fn seeds(_: &[String]) -> Result<Count> {
     Ok(Count::new(passed, failed))
 }
 
-/// By convention, integration tests that require `cargo xtask tools` are named `real*`.
-fn runs_real_servers(target: &str) -> bool {
-    target.starts_with("real")
-}
-
-fn cargo_test(args: &[&str]) -> Command {
-    let mut cargo = checkout::cargo();
-    cargo.args(["test", "--locked", "--no-fail-fast"]).args(checkout::TESTED);
-    // The programs have no tests, and each would be linked as an empty test binary.
-    cargo.args(["--exclude", "xtask-programs"]).args(args);
-    cargo
-}
-
-/// Returns the distinct names of the workspace's tests/*.rs targets.
-fn integration_tests() -> Result<Vec<String>> {
-    let mut cargo = checkout::cargo();
-    cargo.args(["metadata", "--no-deps", "--format-version", "1"]);
-    let output = checkout::run_quietly(&mut cargo)?;
-    let metadata: Value =
-        serde_json::from_slice(&output.stdout).context("cannot parse `cargo metadata` output")?;
-    let mut names: Vec<String> = metadata["packages"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .flat_map(|package| package["targets"].as_array().into_iter().flatten())
-        .filter(|target| target["kind"][0] == "test")
-        .filter_map(|target| target["name"].as_str().map(str::to_owned))
-        .collect();
-    names.sort();
-    names.dedup();
-    Ok(names)
-}
-
 /// Runs a command without capturing its output, and fails if the command fails.
 fn must_succeed(mut command: Command) -> Result<Count> {
     let status = command.status().with_context(|| checkout::missing(&command))?;
@@ -209,51 +237,4 @@ fn must_succeed(mut command: Command) -> Result<Count> {
         bail!("`{}` failed ({status})", checkout::show(&command));
     }
     Ok(Count::default())
-}
-
-/// When test output is forwarded to stdout.
-#[derive(Clone, Copy, PartialEq)]
-enum Shown {
-    ByLine,
-    /// After each test binary, so that the output of parallel binaries does not interleave.
-    ByBinary,
-}
-
-/// Like [`count_tests`], and reports the excluded tests as skipped.
-fn count_possible_tests(
-    mut cargo: Command,
-    exclusions: &Exclusions,
-    shown: Shown,
-) -> Result<Count> {
-    let skipped = exclusions.apply(&mut cargo)?;
-    Ok(Count { skipped, ..count_tests(cargo, shown)? })
-}
-
-/// Runs `cargo test`, forwards its output, and adds up the results.
-fn count_tests(mut cargo: Command, shown: Shown) -> Result<Count> {
-    let mut child =
-        cargo.stdout(Stdio::piped()).spawn().with_context(|| checkout::missing(&cargo))?;
-    let (mut count, mut output, mut printed) = (Count::default(), String::new(), 0);
-    if let Some(stdout) = child.stdout.take() {
-        for line in BufReader::new(stdout).lines() {
-            let line = line.context("cannot read the test output")?;
-            let result = libtest::parse(&line);
-            count = [count].into_iter().chain(result.clone()).sum();
-            output.extend([&line, "\n"]);
-            // Show the harness's "has been running for" warning at once, because the test may hang.
-            if shown == Shown::ByLine || result.is_some() || line.contains("has been running for") {
-                print!("{}", output.split_at(printed).1);
-                printed = output.len();
-            }
-        }
-    }
-    print!("{}", output.split_at(printed).1);
-    count.panics = libtest::panics(&output);
-    let status = child.wait()?;
-    if !status.success() && count.failed == 0 {
-        // Compilation failed, or a test binary crashed before it reported its results.
-        eprintln!("error: `{}` failed ({status})", checkout::show(&cargo));
-        count.failed = 1;
-    }
-    Ok(count)
 }

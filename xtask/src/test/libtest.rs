@@ -1,47 +1,18 @@
 //! Parses the test lists, result counts and panics that Rust's test harness prints.
 
-use std::iter::Sum;
+use super::report::Count;
 
 /// Limits of the excerpt of one panic.
 const PANIC_LINES_MAX: usize = 6;
 const PANIC_LINE_CHARS_MAX: usize = 300;
 
-/// Tests that passed, failed or were skipped.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Count {
-    pub passed: u64,
-    pub failed: u64,
-    pub skipped: Vec<Skipped>,
-    /// The result of [`panics`].
-    pub panics: String,
-}
-
-/// A test that this machine cannot run.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Skipped {
-    pub test: String,
-    pub reason: String,
-}
-
-impl Count {
-    pub fn new(passed: u64, failed: u64) -> Self {
-        Self { passed, failed, ..Self::default() }
-    }
-}
-
-impl Sum for Count {
-    fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
-        counts.fold(Self::default(), |a, b| Self {
-            passed: a.passed + b.passed,
-            failed: a.failed + b.failed,
-            skipped: [a.skipped, b.skipped].concat(),
-            panics: a.panics + &b.panics,
-        })
-    }
+/// Adds up the results in the output of test binaries.
+pub fn count(output: &str) -> Count {
+    Count { failures: panics(output), ..output.lines().filter_map(parse).sum() }
 }
 
 /// The counts of a line such as `test result: ok. 3 passed; 0 failed; 0 ignored; …`.
-pub fn parse(line: &str) -> Option<Count> {
+fn parse(line: &str) -> Option<Count> {
     let (_, counts) = line.strip_prefix("test result: ")?.split_once(". ")?;
     let mut count = Count::default();
     for part in counts.split("; ") {
@@ -54,7 +25,7 @@ pub fn parse(line: &str) -> Option<Count> {
     Some(count)
 }
 
-/// The location and the first lines of each panic. The harness prints only those of failed tests.
+/// The location and the first lines of each panic.
 pub fn panics(output: &str) -> String {
     let is_start = |line: &str| line.starts_with("thread '") && line.contains(" panicked at ");
     let is_end = |line: &str| {

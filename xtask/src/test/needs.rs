@@ -3,13 +3,13 @@
 //! A missing program stops the run before it begins. A test that needs a privilege says so in its
 //! name, and is reported as skipped on a machine that cannot grant it.
 
-use std::process::Command;
-
 use anyhow::Result;
 
-use super::libtest::{self, Skipped};
+use super::catalog::Test;
+use super::report::Skipped;
+use super::tier::FIRST_TIER_TOOLS;
 use crate::prerequisites::{self, C_COMPILER, GO, Prerequisite};
-use crate::{checkout, disasters, packages, tools};
+use crate::{disasters, packages, tools};
 
 const GIT: Prerequisite = Prerequisite::new("git", "install Git (Debian package: git)");
 const GOFMT: Prerequisite = Prerequisite::new("gofmt", "add the bin directory of Go to PATH");
@@ -26,21 +26,30 @@ const UNSHARE: Prerequisite = Prerequisite::new("unshare", "install the package 
 /// Returns the programs that a lane needs and cannot fetch.
 pub fn programs(lane: &str) -> Result<Vec<Prerequisite>> {
     Ok(match lane {
-        "setup" => {
-            let mut needed = vec![C_COMPILER];
-            needed.extend(tools::prerequisites_for_tests()?);
-            if is_root().is_err() || prerequisites::find("apt-get").is_none() {
-                needed.push(IP);
-            }
+        "build" | "doc" | "seeds" => vec![C_COMPILER],
+        "unit" => vec![C_COMPILER, GIT, OPENSSL],
+        "real" => {
+            let mut needed = vec![C_COMPILER, UNSHARE];
+            needed.extend(tools::prerequisites(&FIRST_TIER_TOOLS)?);
+            needed.extend(unless_installable(IP));
             needed
         }
+        "tools" => [tools::prerequisites(&[])?, Vec::from_iter(unless_installable(IP))].concat(),
         "fmt" => vec![GO, GOFMT],
         "clippy" => vec![C_COMPILER, GO, NODE],
-        "unit" => vec![C_COMPILER, GIT, OPENSSL],
-        "doc" | "seeds" => vec![C_COMPILER],
-        "real" => vec![C_COMPILER, NODE, OPENSSL, SCRIPT, UNSHARE],
+        "rest" => vec![C_COMPILER, NODE, OPENSSL, SCRIPT, UNSHARE],
         _ => Vec::new(),
     })
+}
+
+/// Returns the program unless a lane can install its Debian package.
+fn unless_installable(program: Prerequisite) -> Option<Prerequisite> {
+    (is_root().is_err() || prerequisites::find("apt-get").is_none()).then_some(program)
+}
+
+/// Installs `ip`, with which tests set up their network namespaces.
+pub fn install_iproute2() -> Result<()> {
+    packages::install(&[("iproute2", IP.program)])
 }
 
 /// Something that only some machines can give a test.
@@ -51,85 +60,78 @@ struct Privilege {
     check: fn() -> Result<()>,
 }
 
-const ROOT: Privilege = Privilege { prefix: "needs_root_", check: is_root };
+const ROOT: Privilege = Privilege { prefix: "needs_root_", check: can_administer_network };
 const SSHD: Privilege = Privilege { prefix: "needs_sshd_", check: disasters::machine_is_fit };
 
 fn is_root() -> Result<()> {
     packages::require_root("requires root")
 }
 
-/// The tests that this machine cannot run: for each prefix of their names, the reason.
-pub struct Exclusions(Vec<(&'static str, String)>);
+/// Some of the tests that need root create network interfaces.
+fn can_administer_network() -> Result<()> {
+    is_root()?;
+    install_iproute2()
+}
 
-impl Exclusions {
-    /// For tests without real servers.
-    pub fn for_unit_tests() -> Self {
-        Self::of(&[ROOT])
-    }
+/// Removes the tests that this machine cannot run, and returns them.
+pub fn skip_impossible(tests: &mut Vec<Test>) -> Vec<Skipped> {
+    skip_without(&[ROOT, SSHD], tests)
+}
 
-    pub fn for_real_tests() -> Self {
-        Self::of(&[ROOT, SSHD])
-    }
-
-    fn of(privileges: &[Privilege]) -> Self {
-        let missing = |privilege: &Privilege| {
-            Some((privilege.prefix, format!("{:#}", (privilege.check)().err()?)))
-        };
-        Self(privileges.iter().filter_map(missing).collect())
-    }
-
-    /// Makes `cargo`, a `cargo test` command that ends with the arguments of the test harness, leave
-    /// these tests out. Returns those that it would have run.
-    pub fn apply(&self, cargo: &mut Command) -> Result<Vec<Skipped>> {
-        if self.0.is_empty() {
-            return Ok(Vec::new());
+fn skip_without(privileges: &[Privilege], tests: &mut Vec<Test>) -> Vec<Skipped> {
+    let mut skipped = Vec::new();
+    for privilege in privileges {
+        let needs_it = |test: &Test| test.name.contains(privilege.prefix);
+        // A check can install packages, so it runs only if a test needs it.
+        if tests.iter().any(needs_it)
+            && let Err(reason) = (privilege.check)()
+        {
+            let skip = |test: Test| Skipped { test: test.name, reason: format!("{reason:#}") };
+            skipped.extend(tests.extract_if(.., |test| needs_it(test)).map(skip));
         }
-        let mut list = checkout::cargo();
-        let listing = checkout::run_quietly(list.args(cargo.get_args()).arg("--list"))?;
-        for (prefix, _) in &self.0 {
-            cargo.args(["--skip", prefix]);
-        }
-        Ok(self.select(&String::from_utf8_lossy(&listing.stdout)))
     }
-
-    /// Selects the listed tests that `--skip` leaves out. It matches any part of a name.
-    fn select(&self, listing: &str) -> Vec<Skipped> {
-        let skipped = |test: &str| {
-            let (_, reason) = self.0.iter().find(|(prefix, _)| test.contains(prefix))?;
-            Some(Skipped { test: test.to_owned(), reason: reason.clone() })
-        };
-        libtest::listed(listing).filter_map(skipped).collect()
-    }
+    skipped
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test::catalog::example;
     use crate::test::lanes::LANES;
+    use crate::test::tier::Tier;
     use anyhow::bail;
 
     #[test]
     fn only_the_tests_of_a_missing_privilege_are_skipped() {
-        let exclusions = Exclusions::of(&[
+        let privileges = [
             Privilege { check: || Ok(()), ..ROOT },
             Privilege { check: || bail!("no sshd"), ..SSHD },
-        ]);
-        let listing = "a::needs_root_one: test\nb::needs_sshd_two: test\nc::three: test\n\n3 tests, 0 benchmarks\n";
-        let expected = Skipped { test: "b::needs_sshd_two".into(), reason: "no sshd".into() };
-        assert_eq!(exclusions.select(listing), [expected]);
-    }
+        ];
+        let names =
+            ["cli/real a::needs_root_one", "cli/real b::needs_sshd_two", "cli/real c::three"];
+        let mut tests = names.map(example).to_vec();
 
-    #[test]
-    fn a_machine_with_every_privilege_runs_the_command_unchanged() {
-        let mut cargo = Command::new("cargo");
-        assert_eq!(Exclusions(Vec::new()).apply(&mut cargo).unwrap(), []);
-        assert_eq!(cargo.get_args().count(), 0);
+        let skipped = skip_without(&privileges, &mut tests);
+
+        assert_eq!(
+            skipped,
+            [Skipped { test: "b::needs_sshd_two".into(), reason: "no sshd".into() }]
+        );
+        assert_eq!(Vec::from_iter(tests.iter().map(Test::to_string)), [names[0], names[2]]);
     }
 
     #[test]
     fn every_lane_that_builds_states_its_programs() {
-        for lane in LANES.iter().filter(|lane| lane.name != "shell") {
+        for lane in LANES.iter().filter(|lane| !["shell", "tools"].contains(&lane.name)) {
             assert!(!programs(lane.name).unwrap().is_empty(), "{}", lane.name);
+        }
+    }
+
+    #[test]
+    fn the_first_tier_needs_no_node_js() {
+        for lane in LANES.iter().filter(|lane| lane.tier == Tier::First) {
+            let needed = programs(lane.name).unwrap();
+            assert!(!needed.contains(&NODE) && !needed.contains(&prerequisites::NPM));
         }
     }
 }

@@ -36,8 +36,8 @@ Garage, cargo-fuzz, promtool and axe-core. Tools that are already installed are 
 
 Requires Go, npm and the package registries. etcd 3.4 comes from Debian's packages, or from a Go
 module (3.4.15) if those are unavailable. SeaweedFS and Garage require micromamba, and Ceph requires
-Debian 12. Helm and Kubernetes 1.34 come from conda-forge if micromamba is installed, and from a Go
-module otherwise.
+Debian 12. MinIO, Helm and Kubernetes 1.34 come from conda-forge if micromamba is installed, and from
+a Go module otherwise.
 
 --pin writes the digest of tools/go/oracle to `tools/versions`. Run it after changing the oracle.",
     run,
@@ -56,27 +56,26 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     if pin {
         return versions::pin_oracle().map(|()| ExitCode::SUCCESS);
     }
-    let pins = choose(&versions::read()?, &names)?;
-    install(&pins)?;
+    install_named(&Vec::from_iter(names.iter().map(String::as_str)))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the directory of a tool's binaries, and installs the tool first if it is missing.
 pub fn folder(name: &str) -> Result<PathBuf> {
-    let pins = choose(&versions::read()?, &[name.to_owned()])?;
+    let pins = choose(&versions::read()?, &[name])?;
     install(&pins)
 }
 
 /// Returns the directory of a tool's binaries if the tool is installed.
 pub(crate) fn installed(name: &str) -> Result<Option<PathBuf>> {
-    let pins = choose(&versions::read()?, &[name.to_owned()])?;
+    let pins = choose(&versions::read()?, &[name])?;
     pins.first().map_or(Ok(None), |(pin, recipe)| cache::find(pin, recipe.binaries))
 }
 
-/// Returns the programs that [`install_for_tests`] needs for the tools that are not installed yet.
-pub(crate) fn prerequisites_for_tests() -> Result<Vec<Prerequisite>> {
+/// Returns the programs that [`install_named`] needs for the tools that are not installed yet.
+pub(crate) fn prerequisites(names: &[&str]) -> Result<Vec<Prerequisite>> {
     let mut needed = Vec::new();
-    for (pin, recipe) in choose(&versions::read()?, &[])? {
+    for (pin, recipe) in choose(&versions::read()?, names)? {
         if cache::find(&pin, recipe.binaries)?.is_none() {
             needed.extend(recipe.prerequisite());
         }
@@ -86,18 +85,22 @@ pub(crate) fn prerequisites_for_tests() -> Result<Vec<Prerequisite>> {
 
 /// The version at which a tool is pinned.
 pub fn version(name: &str) -> Result<String> {
-    let pins = choose(&versions::read()?, &[name.to_owned()])?;
+    let pins = choose(&versions::read()?, &[name])?;
     Ok(pins.into_iter().map(|(pin, _)| pin.version).collect())
 }
 
 /// Installs every tool that the tests need.
 pub fn install_for_tests() -> Result<()> {
-    install(&choose(&versions::read()?, &[])?)?;
-    Ok(())
+    install_named(&[])
+}
+
+/// Installs these tools. Without names, installs all that the tests need.
+pub(crate) fn install_named(names: &[&str]) -> Result<()> {
+    install(&choose(&versions::read()?, names)?).map(drop)
 }
 
 /// Selects the pins with these names. Without names, selects all that the tests need.
-fn choose(pins: &[Pin], names: &[String]) -> Result<Vec<(Pin, &'static Recipe)>> {
+fn choose(pins: &[Pin], names: &[&str]) -> Result<Vec<(Pin, &'static Recipe)>> {
     if let Some(unknown) = names.iter().find(|name| !pins.iter().any(|pin| pin.name == **name)) {
         let known: Vec<&str> = pins.iter().map(|pin| pin.name.as_str()).collect();
         bail!("{VERSIONS} has no tool `{unknown}`; it has {}", known.join(", "));
@@ -105,7 +108,7 @@ fn choose(pins: &[Pin], names: &[String]) -> Result<Vec<(Pin, &'static Recipe)>>
     let mut chosen = Vec::new();
     for pin in pins {
         let recipe = recipe::of(&pin.name)?;
-        let wanted = if names.is_empty() { recipe.for_tests } else { names.contains(&pin.name) };
+        let wanted = if names.is_empty() { recipe.for_tests } else { names.contains(&&*pin.name) };
         if wanted {
             chosen.push((pin.clone(), recipe));
         }
@@ -159,8 +162,7 @@ mod tests {
     #[track_caller]
     fn check_choice(names: &[&str], expected: Result<&[&str], &str>) {
         let pins = pins("etcd-3.6 3.6.16\noracle 1\ncargo-fuzz 0.13.2\n");
-        let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        let chosen = choose(&pins, &names);
+        let chosen = choose(&pins, names);
         match expected {
             Ok(expected) => {
                 let chosen: Vec<String> =

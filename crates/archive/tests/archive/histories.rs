@@ -3,9 +3,10 @@
 //!
 //! `REKINDLE_SEEDS` sets the number of histories. The default is small.
 
-use crate::keyspaces::{Keyspace, Saving, now_is, seeds, verdict};
+use crate::keyspaces::{Keyspace, Saving, now_is, verdict};
 use rekindle_archive::{BaseComparison, VerificationLevel};
 use rekindle_testkit::content::noise;
+use rekindle_testkit::seeds;
 use std::collections::BTreeSet;
 
 /// A seeded random number generator.
@@ -83,7 +84,7 @@ impl History {
 }
 
 #[test]
-fn clean_histories_pass_verification() {
+fn seeded_clean_histories_pass_verification() {
     seeds(200).for_each(check_history);
 }
 

@@ -4,7 +4,7 @@
 
 use crate::keyspaces::{
     CLUSTER, Keyspace, Pairs, a_spool, all_of, cut_at, forget, forget_in, prepare, read_back,
-    read_up_to, revision, seeds, verdict,
+    read_up_to, revision, verdict,
 };
 use object_store::memory::InMemory;
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ use rekindle_archive::{
 };
 use rekindle_etcd::KeyValue;
 use rekindle_testkit::fault_store::Op;
+use rekindle_testkit::seeds;
 use rekindle_testkit::turns::{Pace, Turns};
 use std::path::Path;
 use std::sync::Arc;
@@ -184,7 +185,7 @@ fn every_order(name: &str, few: u64, check: impl Fn(u64)) {
 }
 
 #[test]
-fn two_writers() {
+fn seeded_two_writers() {
     let givens = [Given::new(0), Given::new(2)];
     every_order("two writers", 50, |seed| {
         let given = &givens[(seed % 2) as usize];
@@ -214,7 +215,7 @@ fn two_writers() {
 
 /// Uses the real grace period, and a store that may take hours to respond.
 #[test]
-fn write_during_prune() {
+fn seeded_write_during_prune() {
     let given = Given::new(4);
     every_order("a writer with a pruner", 250, |seed| {
         let round = Round::new(&given, seed, 2, SLOW);
@@ -245,7 +246,7 @@ fn write_during_prune() {
 /// Without a grace period, a prune may delete objects that a base backup in progress needs. That
 /// backup then does not appear. All other listed backups are complete.
 #[test]
-fn write_during_prune_without_grace() {
+fn seeded_write_during_prune_without_grace() {
     let given = Given::new(3);
     every_order("a writer with a hasty pruner", 250, |seed| {
         let round = Round::new(&given, seed, 2, Pace::default());
@@ -292,7 +293,7 @@ fn check_lost_later(round: &Round, written: &PublishedBase) {
 /// A prune deletes base backups after two verifications have read them. While the verifications
 /// store their results, and afterwards, none of these backups counts as lost.
 #[test]
-fn verifications_end_after_prune() {
+fn seeded_verifications_end_after_prune() {
     let given = Given::new(3);
     every_order("two verifications after a prune", 50, |seed| {
         let round = Round::new(&given, seed, 3, Pace::default());
@@ -318,7 +319,7 @@ fn verifications_end_after_prune() {
 /// A save during an erasure may reintroduce the records. A second erasure removes them, and every
 /// base backup is complete at all times.
 #[test]
-fn write_during_erasure_and_prune() {
+fn seeded_write_during_erasure_and_prune() {
     let given = Given::new(3);
     let what = all_of("/key/2");
     every_order("a writer, one who forgets, a pruner", 150, |seed| {
@@ -358,7 +359,7 @@ fn write_during_erasure_and_prune() {
 
 /// Two concurrent erasures, of the same or different keys, lose no restore point during a prune.
 #[test]
-fn two_erasures_during_prune() {
+fn seeded_two_erasures_during_prune() {
     let given = Given::new(2);
     let before = Round::new(&given, 0, 0, Pace::default()).check_sound();
     let (one, other) = (all_of("/key/2"), all_of("/key/4"));
@@ -415,7 +416,7 @@ fn two_erasures_during_prune() {
 
 /// A restore either returns all records or reports the missing object.
 #[test]
-fn restore_during_prune() {
+fn seeded_restore_during_prune() {
     let given = Given::new(4);
     let want = Round::new(&given, 0, 0, Pace::default()).check_sound();
     every_order("a restore with a pruner", 50, |seed| {
@@ -440,7 +441,7 @@ fn restore_during_prune() {
 
 /// Objects that are pruned during a verification are not reported as lost.
 #[test]
-fn verification_during_prune() {
+fn seeded_verification_during_prune() {
     let given = Given::new(4);
     every_order("a verification with a pruner", 100, |seed| {
         let round = Round::new(&given, seed, 2, Pace::default());
@@ -463,7 +464,7 @@ fn verification_during_prune() {
 
 /// Each base backup is either copied completely or reported as skipped.
 #[test]
-fn copy_during_source_prune() {
+fn seeded_copy_during_source_prune() {
     let given = Given::new(4);
     every_order("a copy with a pruner", 50, |seed| {
         let round = Round::new(&given, seed, 2, Pace::default());
@@ -491,7 +492,7 @@ fn copy_during_source_prune() {
 /// The destination may prune copied objects before the base backups that need them arrive. Those
 /// backups are then withdrawn.
 #[test]
-fn copy_during_destination_prune() {
+fn seeded_copy_during_destination_prune() {
     let given = Given::new(3);
     let from = Round::new(&given, 0, 0, Pace::default()).after();
     every_order("a copy to a pruner", 50, |seed| {
@@ -581,7 +582,7 @@ impl Round {
 /// other takes over. The second may see a different history from some revision on. That fork must
 /// be reported, and the two histories never confused.
 #[test]
-fn two_captures_during_prune() {
+fn seeded_two_captures_during_prune() {
     let given = Given::new(2);
     let mut common = given.keyspace.clone();
     (0..8).for_each(|_| common.write(&[("/key/1", false), ("/lease", false)], 40));
@@ -640,7 +641,7 @@ fn check_told_before(turns: &[LogTurn]) {
 /// for deletion, because another host saved a full backup. The new backup must not depend on
 /// objects that are being deleted.
 #[test]
-fn stalled_writer_during_prune() {
+fn seeded_stalled_writer_during_prune() {
     let mut given = Given::new(1);
     {
         let objects = Arc::new(given.objects.fork());

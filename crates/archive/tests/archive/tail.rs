@@ -1,7 +1,7 @@
 //! Restores revisions between base backups from a base backup and the log after it.
 
 use crate::keyspaces::{
-    Keyspace, Pairs, Saving, advance, all_of, forget, now, now_is, read_back, seeds, verdict,
+    Keyspace, Pairs, Saving, advance, all_of, forget, now, now_is, read_back, verdict,
 };
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::Moment;
@@ -10,6 +10,7 @@ use rekindle_archive::{
     objects_to_read, read_base,
 };
 use rekindle_etcd::{Backend, HashRequest, Lease, Records, Revision, schema};
+use rekindle_testkit::seeds;
 use std::collections::BTreeMap;
 
 const HOUR: i64 = 3_600_000;
@@ -88,7 +89,7 @@ impl History {
 }
 
 #[test]
-fn restores_every_revision_between_two_bases() {
+fn seeded_restores_every_revision_between_two_bases() {
     for seed in seeds(10) {
         let history = History::new(seed);
         let bases = history.bases();
@@ -346,7 +347,7 @@ fn erased_records_stay_erased() {
 /// A base backup holds every revision between its compact revision and its own, so those are
 /// restorable without a log.
 #[test]
-fn restores_uncompacted_revisions_before_base() {
+fn seeded_restores_uncompacted_revisions_before_base() {
     for seed in seeds(4) {
         let mut history = History::new(seed);
         let before = history.bases().pop().unwrap();

@@ -391,12 +391,6 @@ pub fn a_spool() -> tempfile::TempDir {
     tempfile::tempdir_in(place).unwrap()
 }
 
-/// The seeds to try: `REKINDLE_SEEDS` of them if that is set, otherwise `few`.
-pub fn seeds(few: u64) -> std::ops::Range<u64> {
-    let seeds = std::env::var("REKINDLE_SEEDS").ok();
-    0..seeds.map_or(few, |seeds| seeds.parse().unwrap())
-}
-
 /// An archive and a spool beside it.
 pub struct Saving {
     pub archive: Archive,

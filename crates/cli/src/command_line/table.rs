@@ -296,4 +296,26 @@ mod tests {
         rows.sort_unstable();
         assert_eq!(rows, commands);
     }
+
+    #[test]
+    fn the_first_tier_of_tests_runs_every_command() {
+        // These need a Kubernetes API server or a pod, which only `cargo xtask operator` has.
+        const IN_KUBERNETES: [&str; 5] = [
+            "operator backup",
+            "operator drill",
+            "operator restore",
+            "operator pod",
+            "operator discovery",
+        ];
+        let list = include_str!("../../../../xtask/first-tier.txt");
+        let lines = list.lines().filter_map(|line| line.strip_prefix("  "));
+        let covered = Vec::from_iter(lines.flat_map(|line| line.split(", ")));
+
+        // A group such as `archive` is covered by its subcommands.
+        let is_covered = |name: &str| {
+            covered.iter().any(|command| format!("{command} ").starts_with(&format!("{name} ")))
+        };
+        let names = COMMANDS.iter().map(|row| row.name);
+        assert_eq!(Vec::from_iter(names.filter(|name| !is_covered(name))), IN_KUBERNETES);
+    }
 }

@@ -28,7 +28,6 @@ pub trait CleanEnv {
 
 impl CleanEnv for Command {
     fn clean_env(&mut self) -> &mut Self {
-        rekindle_testkit::wait_for_admission();
         self.env_clear().env("XDG_CACHE_HOME", env!("CARGO_TARGET_TMPDIR"))
     }
 }

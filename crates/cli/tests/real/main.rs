@@ -1,6 +1,6 @@
 //! Tests of the built `rekindle` binary, most of them against real servers.
 //!
-//! They form one test binary, so that they are linked once and run in one pool of threads.
+//! They form one test binary, so that they are linked once.
 
 mod agent;
 mod archive_keys;
@@ -9,6 +9,7 @@ mod capture;
 mod compatibility;
 mod differential;
 mod harness;
+mod help;
 mod hostile;
 mod recovery;
 mod restore;

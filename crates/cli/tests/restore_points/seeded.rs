@@ -452,12 +452,8 @@ fn point(state: &State) -> HistoryPoint {
 }
 
 #[test]
-fn latest_and_times_select_the_true_history() {
-    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seeds = match number("REKINDLE_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("REKINDLE_SEEDS").unwrap_or(SEEDS),
-    };
+fn seeded_latest_and_times_select_the_true_history() {
+    let seeds = rekindle_testkit::seeds(SEEDS);
     let improved = check_seeds(seeds.clone());
     assert!(improved > 0 || seeds.count() == 1, "the records have never mattered");
 }

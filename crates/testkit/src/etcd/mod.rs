@@ -402,8 +402,7 @@ impl Setup {
     }
 }
 
-/// A temporary directory for a server's files, once the test may start a server.
+/// A temporary directory for a server's files.
 pub(crate) fn scratch(prefix: &str) -> TempDir {
-    crate::wait_for_admission();
     TempDir::with_prefix(prefix).expect("a temporary directory")
 }

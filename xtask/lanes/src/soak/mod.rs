@@ -58,7 +58,7 @@ snapshot and its report with the original, then restores and starts it. A failed
 REKINDLE_KEEP names a directory, its files are copied there.
 
 --oracles: compares status, hashkv and restore with etcdutl on 300 generated databases, and the database checker with
-bbolt's on 10,000 corrupted files. `cargo xtask test` runs a sample of both.
+bbolt's on 10,000 corrupted files. `cargo xtask test --all` runs a sample of both.
 
 --agent: measures lag and memory with 20 clusters in one agent, of which one is frozen and one has a full disk. Runs
 two agents for five minutes with 50 kills, a full disk, certificate rotation, and object storage that is unreachable

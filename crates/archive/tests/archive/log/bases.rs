@@ -2,7 +2,7 @@
 
 use super::following::{Following, again, agreed, save, save_as, save_plainly, segments};
 use crate::keyspaces::{CLUSTER, cut, cut_at, now, revision, witness};
-use crate::keyspaces::{Keyspace, Saving, a_spool, advance, now_is, seeds, verdict};
+use crate::keyspaces::{Keyspace, Saving, a_spool, advance, now_is, verdict};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Catalog;
 use rekindle_archive::{
@@ -11,9 +11,10 @@ use rekindle_archive::{
     VerificationLevel, WriteProgress, prepare_base,
 };
 use rekindle_etcd::{ClusterId, RaftTerm};
+use rekindle_testkit::seeds;
 
 #[test]
-fn base_verifies_and_reuses_captured_log() {
+fn seeded_base_verifies_and_reuses_captured_log() {
     for seed in seeds(20) {
         let mut following = Following::new();
         following.write(10 + seed.cast_signed() % 7);

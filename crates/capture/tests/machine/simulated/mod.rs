@@ -17,10 +17,6 @@ use world::{Seen, World};
 /// Default number of simulations.
 const SEEDS: u64 = 1000;
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
 /// Runs one simulation for each seed, and returns what occurred in them.
 fn live(seeds: Range<u64>) -> Seen {
     let mut seen = Seen::default();
@@ -37,11 +33,8 @@ fn live(seeds: Range<u64>) -> Seen {
 }
 
 #[test]
-fn simulated_archives_contain_expected_revisions() {
-    let seeds = match number("REKINDLE_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("REKINDLE_SEEDS").unwrap_or(SEEDS),
-    };
+fn seeded_simulated_archives_contain_expected_revisions() {
+    let seeds = rekindle_testkit::seeds(SEEDS);
     let half = seeds.start + (seeds.end - seeds.start) / 2;
     let (first, second) = (seeds.start..half, half..seeds.end);
     let seen = std::thread::scope(|threads| {
@@ -51,7 +44,8 @@ fn simulated_archives_contain_expected_revisions() {
         seen.add(&second);
         seen
     });
-    if seeds.end - seeds.start >= SEEDS {
+    // Only many simulations reach the rare events.
+    if seeds.end - seeds.start > SEEDS / 2 {
         seen.check();
     }
 }

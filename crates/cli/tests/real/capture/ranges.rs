@@ -267,7 +267,7 @@ fn change(etcd: &Writer, random: &mut Random, ranges: std::ops::Range<usize>, co
 fn a_random_range_returns_beside_writers_and_after_kills() {
     let scene = Scene::new();
     let etcd = &scene.etcd;
-    for seed in 0..std::env::var("REKINDLE_SEEDS").map_or(6, |it| it.parse().unwrap()) {
+    for seed in rekindle_testkit::seeds(6) {
         let mut random = Random(seed);
         let prefix = format!("/{}/{}", random.within(0..2), random.pick(&["", "", "1", "2"]));
         change(etcd, &mut random, 0..4, 1500);

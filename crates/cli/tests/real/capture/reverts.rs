@@ -525,12 +525,7 @@ fn a_restart_after_another_hosts_backup_starts_a_timeline_only_after_a_revert() 
 
 #[test]
 fn randomly_reverted_hosts_keep_histories_apart() {
-    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let seeds = match number("REKINDLE_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("REKINDLE_SEEDS").unwrap_or(2),
-    };
-    for seed in seeds {
+    for seed in rekindle_testkit::seeds(2) {
         eprintln!("REKINDLE_SEED={seed}");
         run(Plan::from_seed(seed));
     }

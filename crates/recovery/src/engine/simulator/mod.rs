@@ -93,15 +93,14 @@ fn known_failures() -> BTreeSet<u64> {
     lines.map(|line| line.split(' ').next().unwrap().parse().unwrap()).collect()
 }
 
-fn variable(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap())
-}
-
 /// `cargo xtask simulate` sets the variables.
 #[test]
-fn seeds_pass() {
-    let first = variable("REKINDLE_FIRST_SEED").unwrap_or(1);
-    let count = variable("REKINDLE_SEEDS").unwrap_or(SEEDS);
+fn seeded_incidents_break_no_invariant() {
+    let offset = std::env::var("REKINDLE_FIRST_SEED").map_or(1, |text| text.parse().unwrap());
+    let seeds = rekindle_testkit::seeds(SEEDS);
+    let first = offset + seeds.start;
+    let count = seeds.end - seeds.start;
+
     let began = Instant::now();
     let Results { faults, exemptions } = run_seeds(first..first + count);
     let took = began.elapsed().max(Duration::from_millis(1));

@@ -40,7 +40,6 @@ pub struct Site {
 impl Site {
     pub fn new() -> Self {
         rekindle_testkit::require_root();
-        rekindle_testkit::wait_for_admission();
         let key = SshKey::generate();
         let shared = tempfile::tempdir().unwrap();
         let workstation = Host::boot("workstation", address(1), &key, shared.path());
