@@ -71,12 +71,15 @@ pub const LANES: &[Lane] = &[
 /// What the lanes of one run share.
 pub struct Run {
     filters: Vec<String>,
+    /// The tiers of the lanes that run.
+    tiers: Vec<Tier>,
     selected: OnceLock<Vec<Test>>,
 }
 
 impl Run {
-    pub fn new(filters: Vec<String>) -> Self {
-        Self { filters, selected: OnceLock::new() }
+    pub fn new(lanes: &[&Lane], filters: Vec<String>) -> Self {
+        let tiers = lanes.iter().map(|lane| lane.tier).collect();
+        Self { filters, tiers, selected: OnceLock::new() }
     }
 
     /// Returns the tests of both tiers that the filters select. The first call compiles them.
@@ -93,6 +96,9 @@ impl Run {
         if tests.is_empty() {
             bail!("no test's name contains {}", self.filters.join(" or "));
         }
+        if !tests.iter().any(|test| self.tiers.iter().any(|tier| tier.has(test))) {
+            bail!("the selected tests are all in the other tier: add --all");
+        }
         Ok(self.selected.get_or_init(|| tests))
     }
 
@@ -100,8 +106,11 @@ impl Run {
         Ok(self.selected()?.iter().filter(|test| tier.has(test)).cloned().collect())
     }
 
-    /// Counts the selected tests of the second tier, if a lane has listed them.
+    /// Counts the selected tests of the second tier, if that tier does not run.
     pub fn remainder(&self) -> Option<Remainder> {
+        if self.tiers.contains(&Tier::Second) {
+            return None;
+        }
         let second = self.selected.get()?.iter().filter(|test| Tier::Second.has(test));
         let (seeded, others): (Vec<_>, Vec<_>) = second.partition(|test| Tier::First.has(test));
         Some(Remainder { tests: others.len(), seeded_tests: seeded.len() })

@@ -51,7 +51,7 @@ The second tier:
   --second-tier  Run only the second tier
   --lane NAME    Run only this lane, of either tier
   --costs        List the 30 tests that used the most CPU time, with their servers and commands
-  FILTER         Run only the tests whose names contain FILTER, and no linter
+  FILTER         Run only the tier's tests whose names contain FILTER, and no linter
 
 A lane that exceeds its time budget prints a warning. Missing tools are reported before the first
 lane. Tests named needs_root_* require root, and those named needs_sshd_* also network namespaces.
@@ -85,7 +85,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     let needed = lanes.iter().map(|lane| needs::programs(lane.name)).collect::<Result<Vec<_>>>()?;
     prerequisites::check("test", &needed.concat())?;
 
-    let run = Run::new(selection.filters);
+    let run = Run::new(&lanes, selection.filters);
     let mut reports = Vec::new();
     let has_failed = |reports: &[Report]| reports.iter().any(|report| report.count.failed > 0);
     for together in lanes.chunk_by(|one, next| next.beside == Some(one.name)) {
@@ -100,9 +100,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     if shows_costs {
         print!("\n{}", report::most_expensive(&reports));
     }
-    let is_first_tier_only = lanes.iter().all(|lane| lane.tier == Tier::First);
-    let remainder = run.remainder().filter(|_| is_first_tier_only);
-    println!("\n{}", report::summary(&reports, remainder));
+    println!("\n{}", report::summary(&reports, run.remainder()));
     Ok(if has_failed(&reports) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
@@ -163,7 +161,7 @@ mod tests {
             run: |_| Ok(Count::new(6, 0)),
             ..LANES[0]
         };
-        let report = run_lane(&lane, &Run::new(Vec::new()));
+        let report = run_lane(&lane, &Run::new(&[&lane], Vec::new()));
         assert_eq!(report.count, Count::default());
         assert!(report::summary(&[report], None).contains("skipped: it requires root"));
     }
