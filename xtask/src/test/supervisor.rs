@@ -79,8 +79,9 @@ fn kill_descendants() -> Result<()> {
     loop {
         // Orphans become children of the main thread.
         let children = fs::read_to_string("/proc/thread-self/children")?;
-        let children = children.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?));
-        let Some(child) = children.last() else { return Ok(()) };
+        let Some(child) = children.split(' ').find_map(|id| Pid::from_raw(id.parse().ok()?)) else {
+            return Ok(());
+        };
         kill_process(child, Signal::KILL)?;
         wait(WaitOptions::empty())?;
     }
